@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -195,6 +196,21 @@ def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> 
         with redis_server(tmp_path):
             assert {task for _, task in unserved.run(9, one)} == expected
     one.close()
+
+
+def test_a_broker_that_goes_between_two_looks_is_one_line_of_the_log(
+    unserved: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    one = unserved.beat()
+    with redis_server(tmp_path):
+        unserved.run(4.5, one)
+    unserved.now += 1.4  # a task is due, and the next look is not
+    one.tick()
+    [line] = [line for line in caplog.records if line.levelno >= logging.WARNING]
+    assert line.getMessage().startswith("beat waits for the broker") and not line.exc_info
+    with redis_server(tmp_path):
+        assert {task for _, task in unserved.run(9, one)} == {"site", "hourly"}
+        one.close()
 
 
 @pytest.mark.parametrize(("failing", "sent"), [(("SELECT", "INSERT"), 0), (("INSERT",), 2)])

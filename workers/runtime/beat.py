@@ -75,8 +75,8 @@ class Scheduler(beat.Scheduler):
             self._leased_until = now + NUMBERS.beat_lease_s if self._look(now) else 0.0
         next_at = self._look_at
         for name, due in self._due.items():
-            if due <= now and time.monotonic() < self._leased_until:
-                due = self._due[name] = now + _pause_s(self._send(self.schedule[name]))
+            if due <= now and time.monotonic() < self._leased_until and self._send(self.schedule[name]):
+                due = self._due[name] = now + _pause_s(self.schedule[name])
             if due > now:
                 next_at = min(next_at, due)
         return min(self.max_interval or math.inf, max(0.0, next_at - time.monotonic()))
@@ -133,19 +133,22 @@ class Scheduler(beat.Scheduler):
                 rows_keep(self.schedule.values())
                 self._shown = True
 
-    def _send(self, entry: beat.ScheduleEntry) -> beat.ScheduleEntry:
-        if not self._waits(entry):
-            entry.options = {**(entry.options or {}), "headers": {ENTRY_HEADER: entry.name}}
-            self.apply_entry(entry)
+    def _send(self, entry: beat.ScheduleEntry) -> bool:
+        """Send an entry unless its last message still waits. Return False if the broker is away."""
+        try:
+            if not self._waits(entry):
+                entry.options = {**(entry.options or {}), "headers": {ENTRY_HEADER: entry.name}}
+                self.apply_async(entry, advance=False)
+        except (RedisError, beat.SchedulingError) as fault:
+            self._leased_until = 0.0
+            self._say("waits for the broker", fault)
+            return False
         entry.last_run_at = timezone.now()
-        return entry
+        return True
 
     def _waits(self, entry: beat.ScheduleEntry) -> bool:
         """Say whether a message of the entry is still in its queue. The queue tells, so a lost one blocks nothing."""
-        try:
-            return bool(self._in_queue(keys=[queue_of(entry)], args=[json.dumps(entry.name)]))
-        except RedisError:
-            return False  # the sending fails, too, and says why
+        return bool(self._in_queue(keys=[queue_of(entry)], args=[json.dumps(entry.name)]))
 
 
 def _pause_s(entry: beat.ScheduleEntry) -> float:
