@@ -127,10 +127,12 @@ def test_an_engine_that_may_not_raise_limits_runs_containers(rig: Rig, tmp_path:
 def test_refused_ulimits_do_not_take_those_of_the_next_container(rig: Rig, tmp_path: Path) -> None:
     with limited(tmp_path / "engine.sock", CpuCfsQuota=False) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
-        for files in (262144, 600):
+        asked = (262144, 600)
+        for files in asked:
             params = {"ulimits": {"nofile": {"soft": files, "hard": files}}}
             docker.start(rig.request("sleep", "600", type="service", params=params))
         client = engine.client()
         listed = client.containers(filters={"label": f"dms.node={rig.node}"})
         given = (client.inspect_container(one["Id"])["HostConfig"]["Ulimits"] or () for one in listed)
-        assert [limit["Hard"] for limits in given for limit in limits] == [600]
+        # Podman lists its own limits, too.
+        assert [limit["Hard"] for limits in given for limit in limits if limit["Hard"] in asked] == [600]

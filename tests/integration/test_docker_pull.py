@@ -56,7 +56,8 @@ def removed(client: DockerClient, reference: str) -> None:
 
 
 def test_pull_shows_progress_and_starts(rig: Rig, store: Registry, docker_client: DockerClient) -> None:
-    with relay(store.port, 4 << 20) as slow:
+    # Podman tells its progress only once a second.
+    with relay(store.port, 1 << 20) as slow:
         push(docker_client, f"{store.host}/app:1", size=6 << 20)
         reference = f"{slow.host}/app:1"
         try:

@@ -47,6 +47,10 @@ class PodmanClient(APIClient):
             found["Config"] = {**(found.get("Config") or {}), "Healthcheck": check}
         return found
 
+    def remove_network(self, net_id: str) -> None:
+        """Remove a network unless it is in use. Podman checks that only if it gets the network's name."""
+        super().remove_network(self.inspect_network(net_id)["Name"])
+
     def get_archive(self, container: Any, path: str, *args: Any, **options: Any) -> Any:
         """Return the archive of a path and its facts."""
         content, facts = super().get_archive(container, path, *args, **options)
