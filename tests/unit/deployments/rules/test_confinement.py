@@ -96,8 +96,18 @@ def test_forbidden_options_are_refused_in_every_spelling(
     for reason in reasons:
         assert reason.path.startswith("allocations.web.execution.params.")
         assert reason.message
-        assert f"./dms allow {reason.check.removeprefix('confinement.')}" in reason.hint
+        assert reason.check.removeprefix("confinement.") in command_in(reasons)
     assert not violations(params, [], set(ALLOWANCES), path="allocations.web")
+
+
+def command_in(reasons):
+    """Return the words after `allow`. Only the first reason has that command."""
+    return reasons[0].hint.partition("./dms allow ")[2].split()
+
+
+def test_one_command_allows_all_that_a_mount_needs():
+    reasons = violations({"mounts": [{"Source": "unix:///run/docker.sock"}]}, [], (), path="a")
+    assert {"docker_socket", "host_paths"} <= set(command_in(reasons))
 
 
 @given(st.sampled_from(FORBIDDEN), st.sampled_from(sorted(ALLOWANCES)))
