@@ -30,6 +30,10 @@ def student(site: Site, browser: Browser) -> Iterator[Visitor]:
         page.get_by_role("button", name="Create my account").click()
         page.wait_for_selector(".avatar-button")
         yield window
+    # Other modules share the site, and an administrator sees this secret but cannot delete it.
+    own = ("--url", site.url, "--token", site.json("user", "token", "student")["token"])
+    for left in site.json("secret", "list", *own)["Secrets"]:
+        site.cli("secret", "delete", left["Name"], "--force", *own)
 
 
 def begin(window: Visitor, name: str, command: str) -> Page:
