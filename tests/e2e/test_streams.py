@@ -211,10 +211,9 @@ def test_the_log_of_a_task_stays_when_its_provider_is_gone(sites: tuple[Site, Si
         assert "no connection" in done.stderr + done.stdout
         assert done.returncode == 1
         assert run(asking, gone, "--", "true").returncode == 125
-        done = asking.cli("restart", gone, check=False)
-        assert done.returncode == 1
-        assert "no connection" in done.stderr
+        asking.cli("restart", gone)  # a wish, which waits for the provider
         assert time.monotonic() - begun < OPEN_S
     finally:
         providing.up()
+    wait_for(lambda: allocation(asking, gone)["attempt"] == 2, what="the restart", timeout_s=OPEN_S)
     shut_down(asking, gone)
