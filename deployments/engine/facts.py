@@ -210,6 +210,12 @@ class Facts:
         return frozenset(self.version.keys() - gone - set(first))
 
     @cached_property
+    def kept_on(self) -> Mapping[str, Machine]:
+        """The machine of each ensemble node of which a running allocation is held back. It has no successor."""
+        held = (one for one in self.told_to_run if one.active and one.current and one.name in self.held_back)
+        return {one.node: one.machine for one in held}
+
+    @cached_property
     def on_trial(self) -> tuple[Instance, ...]:
         """The instances that have to get ready for the update to succeed."""
         if (update := self.update) is None:

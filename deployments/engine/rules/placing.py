@@ -67,11 +67,7 @@ def homes_of(facts: Facts, nodes: tuple[str, ...]) -> dict[str, Machine]:
 
 def _homes(facts: Facts) -> dict[str, Machine]:
     """Return the machine of each ensemble node with allocations that stay, or have their new instance already."""
-    return {
-        one.node: one.machine
-        for one in facts.active
-        if not facts.outdated(one) or one.name in facts.held_back
-    }
+    return {**{one.node: one.machine for one in facts.active if not facts.outdated(one)}, **facts.kept_on}
 
 
 def former_homes(facts: Facts) -> dict[str, Machine]:

@@ -112,6 +112,7 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire new instances that are no longer needed."""
     staying = [one for one in facts.live if not one.retired and not one.new and not facts.outdated(one)]
+    kept = facts.kept_on
 
     def why(one: Instance) -> str:
         before = facts.current.get(one.name, one)
@@ -123,6 +124,8 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
             return "the update is paused"
         if one.new and any(other.name in one.in_way for other in staying if other.round < one.round):
             return "what it waits for stays by now"
+        if one.new and kept.get(one.node, one.machine).id != one.machine.id:
+            return f"the rest of {one.node} stays on {kept[one.node].name}"
         if one.current:
             return ""
         if before is one or before.retired:
@@ -158,6 +161,8 @@ def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     reasons: dict[Instance, str] = {}
     for new in filter(facts.prepared, turns.due(facts, now)):
         for one in turns.in_way(facts, new):
+            if one.name != new.name and one.machine.id != new.machine.id and new.node in facts.unprepared:
+                continue  # an ensemble node leaves its machine as a whole, so all its successors are prepared first
             elsewhere = "its ensemble node changes its machine" * (one.machine.id != new.machine.id)
             needed = one.name != new.name and one.name in new.in_way
             why = new.gap if needed else turns.gap(facts, new) or elsewhere

@@ -171,3 +171,26 @@ def test_a_successor_on_another_site_keeps_the_count_of_attempts_that_its_site_h
 def test_an_instance_keeps_its_lease_when_a_new_version_drops_it() -> None:
     leased = running("mail", machine=THERE, leased=True, redeploy=True)
     assert actions(facts("cache:2", leased)) == ["ask for bids for cache"]
+
+
+GONE = running("db", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
+ELSEWHERE = new("db", machine=THERE, prepared=True, round=2)
+
+
+def test_an_ensemble_node_stays_where_it_works_if_its_update_has_ended_half_way() -> None:
+    given = facts("db:2 web:2", GONE, ELSEWHERE, running("web", up_at=NOW), round=2)
+    retired, asked, *_ = reconcile(given, NOW).actions
+    assert (retired.verb, retired.instances) == ("retire", (ELSEWHERE,))
+    assert (asked.names, asked.machines) == (("db",), {NODES["db"]: HERE})
+
+
+def test_an_ensemble_node_leaves_its_machine_only_when_all_its_successors_are_prepared() -> None:
+    def planned(*, prepared: bool) -> list[str]:
+        web = new("web", machine=THERE, prepared=prepared, round=2)
+        before = {name: wanted(name, image="1") for name in ("db", "web")}
+        update = Update(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
+        return actions(
+            facts("db:2 web:2", GONE, ELSEWHERE, running("web", up_at=NOW), web, update=update, round=2)
+        )
+
+    assert (planned(prepared=False), planned(prepared=True)[0]) == ([], "retire shop.web")
