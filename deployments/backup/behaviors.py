@@ -20,6 +20,7 @@ from deployments.volume.behaviors import volume_meant
 from deployments.volume.messages import VolumeInfoRequest
 from node.actors.registry import Call, behavior
 from node.backup.models import Snapshot
+from node.backup.selectors import sees_all_backups
 from node.models import Volume
 from node.peers.services.remote_nodes import machine_named
 
@@ -65,15 +66,17 @@ def volume_backup_choose(call: Call, request: messages.VolumeLeaveOutRequest) ->
 @behavior(STATE, request=VolumeInfoRequest, response=messages.VolumeBackupState)
 def volume_backup_state(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
     """Say whether a volume is being backed up, how its last backup went, and whether it is left out."""
-    return state_of(_own(call, request))
+    # An operator who applies a version with a backup waits for its end.
+    return state_of(volume_meant(call, request) if sees_all(call.invoker) else _own(call, request))
 
 
 @behavior(LIST, request=messages.VolumeBackupsRequest, response=messages.VolumeBackupsResponse)
 def volume_backups(call: Call, request: messages.VolumeBackupsRequest) -> messages.VolumeBackupsResponse:
     """List the backups of the caller's volumes, also of deleted ones. Administrators see those of all people."""
-    rows = selectors.snapshots_visible_to(call.invoker)
-    if request.name:
-        rows = rows.filter(name=request.name)
+    who = call.invoker
+    rows = (
+        selectors.snapshots_called(who, request.name) if request.name else selectors.snapshots_visible_to(who)
+    )
     items = [
         messages.VolumeBackupItem(
             id=row.pk,
@@ -126,7 +129,7 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
 
 def decides_on(identity: Identity, volume: Volume) -> bool:
     """Say whether the backups of a volume are this identity's business. A share does not make them so."""
-    return volume.owner_id == identity.pk or sees_all(identity)
+    return volume.owner_id == identity.pk or sees_all_backups(identity)
 
 
 def _own(call: Call, request: VolumeInfoRequest) -> Volume:

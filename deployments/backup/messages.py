@@ -43,7 +43,9 @@ class VolumeLeaveOutRequest(VolumeInfoRequest):
 class VolumeBackupsRequest(Message):
     """The backups to list."""
 
-    name: str = Field("", alias="Name", max_length=128, description="Only those of volumes of this name.")
+    name: str = Field(
+        "", alias="Name", max_length=400, description="Only those of this volume: NAME or OWNER/NAME."
+    )
     offset: int = Field(0, alias="Offset", ge=0, lt=2**31)
     limit: int = Field(100, alias="Limit", ge=1, le=1_000)
 
@@ -93,7 +95,7 @@ class BackupFilesResponse(Message):
 
 
 class VolumeRestoreRequest(Message):
-    """A backup, or one file of it, and where it goes. Default: where it was."""
+    """A backup, or one file of it, and where it goes. Default: where its volume is, or was last."""
 
     id: int = Field(alias="Backup", ge=1, lt=2**63, description="The number of the backup.")
     to: str = Field("", alias="To", max_length=160, description="A node of any site, or another site.")

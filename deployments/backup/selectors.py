@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
+from capabilities.people.naming import called
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to, sees_all
+from capabilities.services import bound_to
 from deployments.ensemble.model import BackupSpec
 from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.models import Allocation, VolumeBackup
@@ -19,6 +20,7 @@ from deployments.transfer.services import demand_able, why_not_copied
 from deployments.version.selectors import readable, wanted_in
 from deployments.volume.selectors import mounted_by
 from node.backup.models import Snapshot
+from node.backup.selectors import sees_all_backups
 from node.models import Volume
 
 
@@ -129,7 +131,15 @@ def snapshots_visible_to(identity: Identity) -> QuerySet[Snapshot]:
     rows = Snapshot.objects.exclude(name="").select_related("node", "owner")
     if bound_to(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(owner=identity)
+    return rows if sees_all_backups(identity) else rows.filter(owner=identity)
+
+
+def snapshots_called(identity: Identity, key: str) -> QuerySet[Snapshot]:
+    """Return the snapshots of the volumes that a name means. An own volume without any still has that name."""
+    rows = snapshots_visible_to(identity)
+    if Volume.objects.filter(owner=identity, name=key, delete_wanted=False).exists():
+        rows = rows.filter(owner=identity)
+    return called(rows, identity, key, what="volumes with backups")
 
 
 def snapshots_of(volume: Volume) -> Q:

@@ -21,6 +21,9 @@ from deployments.transfer.services import COPY, demand_able, demand_target, volu
 from node.backup.models import Snapshot
 from node.backup.selectors import repository_get
 from node.models import Node, Volume
+from node.notice.rules.causes import cause_of
+from node.notice.rules.kinds import Kind
+from node.notice.services import mended_except, notify
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
@@ -48,6 +51,24 @@ def backup_ended(volume: Volume, *, answers: datetime | None, fault: str) -> Non
             VolumeBackup.objects.update_or_create(volume=volume, defaults=ending)
             VolumeBackup.objects.filter(volume=volume, asked_at=answers).update(asked_at=None)
             _announce(volume)
+            _owner_tell(volume, fault)
+
+
+def _owner_tell(volume: Volume, fault: str) -> None:
+    """Tell the owner of each cause once, however many of their volumes it concerns. The fault stays on the page."""
+    prefix = f"backup:{volume.owner_id}:"
+    if fault:
+        notify(
+            volume.owner,
+            Kind.FAILED,
+            key=prefix + cause_of(fault),
+            title=f"The volume {volume.name} has got no backup",
+            text="The page of its backups says why. Your other volumes with the same trouble send nothing.",
+            path=f"/volumes/{volume.pk}/backups/",
+        )
+    failing = VolumeBackup.objects.filter(volume__owner=volume.owner_id).exclude(fault="")
+    lasting = {prefix + cause_of(one) for one in failing.values_list("fault", flat=True)}
+    mended_except(Kind.FAILED, keys=lasting, prefix=prefix)
 
 
 def volume_leave_out(volume: Volume, *, left_out: bool) -> None:
@@ -77,9 +98,11 @@ def restore_open(
 ) -> Transfer:
     """Begin to restore a snapshot as the volume `name`, or its file `path` into that volume as `new_path`.
 
-    All default to where the snapshot was made. Only with `replace` does anything that exists give way.
+    All default to where its volume is, or was last. Only with `replace` does anything that exists give way.
     """
     repository_get()
+    if target is None and not name:
+        _refuse_namesake(snapshot)
     name, target = name or snapshot.name, target or snapshot.node
     if target is None or target.left_at:
         text = f"the machine that had the volume {snapshot.name} has left"
@@ -96,7 +119,7 @@ def restore_open(
             file_target(target, owner, name, replace=replace)
         else:
             _demand_name(volume_at(target, owner, name), replace=replace)
-            demand_target(target, owner, name, snapshot.size_bytes or 0, replace=replace)
+            demand_target(target, owner, name, snapshot.disk_bytes, replace=replace)
         transfer = Transfer.objects.create(
             owner=owner,
             target=target,
@@ -105,11 +128,25 @@ def restore_open(
             snapshot=snapshot.restic_id,
             path=path,
             new_path=new_path if path else "",
-            total_bytes=0 if path else snapshot.size_bytes or 0,
+            total_bytes=0 if path else snapshot.disk_bytes,
         )
         changed(f"identity.{owner.pk}")
         wake(COPY, transfer.pk, queue=NETWORK)
     return transfer
+
+
+def _refuse_namesake(snapshot: Snapshot) -> None:
+    """Refuse to bring a deleted volume back unasked while another one of its name, such as its copy, is in use."""
+    same = Volume.objects.filter(owner=snapshot.owner_id or 0, name=snapshot.name, delete_wanted=False)
+    other = same.filter(node__left_at=None, incoming_at=None).select_related("node").first()
+    if other is not None and not same.filter(node=snapshot.node_id).exists():
+        was = f"on {snapshot.node.name}" if snapshot.node else "on a machine that has left"
+        raise Refusal(
+            "volume_elsewhere",
+            f"this backup is of a volume that was {was}, and {other.node.name} has another one called {other.name}",
+            status=409,
+            hint=f"name the machine that gets it, such as {other.node.name}, or give it another name",
+        )
 
 
 def _demand_name(there: Volume | None, *, replace: bool) -> None:

@@ -57,7 +57,9 @@ def _restored(transfer: Transfer) -> Volume:
 
     Raise Refusal if that volume has been used since the restore was asked for, because nobody meant to lose that work.
     """
-    there = volume_at(transfer.target, transfer.owner, transfer.name) or Volume(name=transfer.name)
+    there = volume_at(transfer.target, transfer.owner, transfer.name)
+    if there is None or there.incoming_at:  # after an interruption, that is the restore's own half-made copy
+        there = Volume(name=transfer.name)
     if there.mounted_at and there.mounted_at > transfer.created_at and not there.missing_at:
         raise Refusal("not_restored", f"a deployment has mounted {there.name} meanwhile", status=409)
     there.used_bytes = transfer.total_bytes

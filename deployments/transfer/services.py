@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
-from deployments.models import Transfer, Update
+from deployments.models import Transfer, Update, VolumeBackup
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE
 from deployments.transfer.incoming import demand_name, demand_room, demand_welcome
@@ -134,6 +134,13 @@ def transfer_cancel(transfer: Transfer) -> None:
     """End a transfer, and delete its unfinished copy. A finished copy stays, but deployments return to the source."""
     if not transfer_end(transfer, TransferState.CANCELLED) and transfer.source_id:
         Volume.objects.filter(pk=transfer.copy_id or 0).update(mounted_at=None, deployment_key="")
+
+
+def backups_follow(source: Volume, copy: Volume) -> None:
+    """Give the backups of a volume that has moved to the row of its new place, with the wish to be left out."""
+    source.snapshots.update(volume=copy, node=copy.node_id, folder=copy.folder)
+    if VolumeBackup.objects.filter(volume=source, left_out=True).exists():
+        VolumeBackup.objects.update_or_create(volume=copy, defaults={"left_out": True})
 
 
 def source_delete(transfer: Transfer) -> None:

@@ -18,6 +18,7 @@ from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
 from dmsweb.backup.saving import gathered
 from node.backup.models import BackupRun, Snapshot
+from node.backup.rules.faults import FULL
 from node.backup.rules.tags import Tags
 from node.backup.selectors import repository_get
 from node.backup.services import site_did, snapshot_note
@@ -44,7 +45,17 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
     made = made.exclude(pk__in=list(made.filter(created_at__gt=now).values_list("pk", flat=True)))
     if not made.filter(name="").exists():
         say("saving the site")
-        faults += _site_save(restic)
+        try:
+            faults += _site_save(restic)
+        except Refusal as refusal:
+            if refusal.code != FULL:
+                raise
+            # No backup would ever get as far as the keep rules.
+            say("deleting old backups, because a disk is full")
+            restic.forget(snapshots_expire(repository_get(), listed, now=timezone.now()))
+            restic.prune()
+            faults += _site_save(restic)
+            listed = restic.snapshots()
     done = set(made.values_list("volume", flat=True))
     volumes = [one for one in volumes_to_save() if one.pk not in done]
     say(f"saving {count(len(volumes), 'volume')}")

@@ -13,6 +13,7 @@ from django.utils import timezone
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
 from node.backup.messages import (
+    BackupRemoveResponse,
     BackupRunItem,
     BackupSettings,
     BackupSettingsRequest,
@@ -21,11 +22,10 @@ from node.backup.messages import (
 )
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.runs import Kind, run_request
-from node.backup.selectors import last_run, recurrence_of, repository, trouble_of
+from node.backup.selectors import SET, last_run, left_behind, recurrence_of, repository, trouble_of
 from node.backup.settings import repository_remove, repository_set
 
 STATUS: Final = "/dms/backup/status"
-SET: Final = "/dms/backup/set"
 REMOVE: Final = "/dms/backup/remove"
 START: Final = "/dms/backup/start"
 PROVE: Final = "/dms/backup/prove"
@@ -71,15 +71,18 @@ def backup_status(call: Call, request: Empty) -> BackupStatusResponse:
 @behavior(SET, request=BackupSettingsRequest, response=BackupSettingsResponse, changes=True)
 def backup_set(call: Call, request: BackupSettingsRequest) -> BackupSettingsResponse:
     """Set up backups, or change their place, times or keep rules."""
+    before, lost = BackupRepository.objects.values_list("restic_id", flat=True).first(), left_behind()
     key = repository_set(request)
-    return BackupSettingsResponse(key=key, **dict(_status()))
+    same = BackupRepository.objects.filter(restic_id=before).exists()
+    return BackupSettingsResponse(key=key, left_behind="" if same else lost, **dict(_status()))
 
 
-@behavior(REMOVE, request=Empty, response=BackupStatusResponse, changes=True)
-def backup_remove(call: Call, request: Empty) -> BackupStatusResponse:
+@behavior(REMOVE, request=Empty, response=BackupRemoveResponse, changes=True)
+def backup_remove(call: Call, request: Empty) -> BackupRemoveResponse:
     """End the backups: the site forgets the repository and its key. The repository keeps its files."""
+    lost = left_behind()
     repository_remove()
-    return _status()
+    return BackupRemoveResponse(left_behind=lost, **dict(_status()))
 
 
 @behavior(START, request=Empty, response=BackupRunItem, changes=True)

@@ -90,3 +90,14 @@ class BackupSettingsResponse(BackupStatusResponse):
     key: str = Field(
         alias="Password", description="The key, if the site has just made it. Keep it on another machine."
     )
+    left_behind: str = Field(
+        "",
+        alias="LeftBehind",
+        description="What people can no longer restore, because the repository is another.",
+    )
+
+
+class BackupRemoveResponse(BackupStatusResponse):
+    """The state after the end of the backups."""
+
+    left_behind: str = Field("", alias="LeftBehind", description="What people can no longer restore.")

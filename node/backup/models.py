@@ -100,6 +100,9 @@ class Snapshot(models.Model):
     name = models.CharField(max_length=128, blank=True, help_text="The volume's name; empty for the site.")
     files = models.BigIntegerField(null=True, blank=True)
     size_bytes = models.BigIntegerField(null=True, blank=True, help_text="The size of its files, if known.")
+    used_bytes = models.BigIntegerField(
+        null=True, blank=True, help_text="The disk that the volume took, if known. Holes take none."
+    )
     added_bytes = models.BigIntegerField(null=True, blank=True, help_text="The repository grew by this.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     proved_at = models.DateTimeField(null=True, blank=True, help_text="A proof restored it then.")
@@ -111,3 +114,8 @@ class Snapshot(models.Model):
 
     def __str__(self) -> str:
         return f"{self.name or 'the site'} at {self.created_at:%Y-%m-%d %H:%M}"
+
+    @property
+    def disk_bytes(self) -> int:
+        """The room that the restored volume needs; 0 if that is unknown."""
+        return min((one for one in (self.size_bytes, self.used_bytes) if one is not None), default=0)

@@ -16,8 +16,9 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.selectors import is_overdue, open_runs, recurrence_of, repository, repository_get
+from node.notice.rules.causes import cause_of
 from node.notice.rules.kinds import Kind as Notice
-from node.notice.services import mended, notify_operators
+from node.notice.services import mended, mended_except, notify_operators
 from node.pages.live import changed
 from node.selectors import host_node
 from node.wake import wake
@@ -91,7 +92,7 @@ def run_leave(run: BackupRun) -> None:
 
 @transaction.atomic
 def run_end(run: BackupRun, summary: str, faults: Sequence[str] = ()) -> None:
-    """End a run, which has failed if it has faults. Runs that fail one after the other are one notice.
+    """End a run, which has failed if it has faults. Runs in a row with the same faults are one notice.
 
     The notice has the summary. It has no fault, because one may quote the output of a workload.
     """
@@ -103,9 +104,10 @@ def run_end(run: BackupRun, summary: str, faults: Sequence[str] = ()) -> None:
         return
     if faults:
         said = f"{summary[:1].upper()}{summary[1:]}."
-        notify_operators(Notice.BACKUP_FAILED, key=run.kind, title=TITLES[run.kind], text=said, path=_page())
+        key = f"{run.kind}:{cause_of(*lines)}"
+        notify_operators(Notice.BACKUP_FAILED, key=key, title=TITLES[run.kind], text=said, path=_page())
     else:
-        mended(Notice.BACKUP_FAILED, key=run.kind)
+        mended_except(Notice.BACKUP_FAILED, keys=(), prefix=run.kind)
     rows = BackupRepository.objects.all()
     if run.kind == Kind.PROOF:
         wait_s = min(PROOF_AGAIN_S, NUMBERS.backup_proof_s) if faults else NUMBERS.backup_proof_s

@@ -9,14 +9,23 @@ from typing import Final
 from django.db.models import QuerySet
 
 from capabilities.key.custody import unseal_secret
+from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize, sees_all
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.location import Location
+from node.pages.rules.formats import count
 from node.periodic.rules import Recurrence
 
 PURPOSE: Final = b"backup repository"
+SET: Final = "/dms/backup/set"
+
+
+def sees_all_backups(identity: Identity) -> bool:
+    """Say whether other people's backups are open to somebody. Whoever chooses the repository can read them anyway."""
+    return sees_all(identity) and authorize(identity, SET).allowed
 
 
 def repository() -> BackupRepository | None:
@@ -69,3 +78,15 @@ def trouble_of(row: BackupRepository | None, now: datetime) -> str:
     if is_overdue(row, now):
         return "the backup is overdue"
     return "" if Snapshot.objects.filter(name="").exists() else "there is no backup yet"
+
+
+def left_behind() -> str:
+    """Return what people lose if the site leaves its repository; empty if that has no backup of a volume."""
+    rows, row = Snapshot.objects.exclude(name="").order_by(), repository()
+    if row is None or not (backups := rows.count()):
+        return ""
+    volumes = count(rows.values("owner", "name").distinct().count(), "volume")
+    return (
+        f"people can no longer list or restore {count(backups, 'backup')} of {volumes}, which stay in "
+        f"{row.address}; they are back with the first backup to that address and its key"
+    )

@@ -39,6 +39,7 @@ def snapshot_note(saved: Saved, *, reason: str, volume: Volume | None = None) ->
         row.folder, row.name = volume.folder, volume.name
         # Somebody may have deleted the volume while restic read it.
         row.volume = Volume.objects.filter(pk=volume.pk).first()
+        row.used_bytes = row.volume.used_bytes if row.volume and row.volume.measured_at else None
     # A comparison with the repository may have found the snapshot first.
     Snapshot.objects.filter(restic_id__startswith=saved.id).delete()
     row.save()

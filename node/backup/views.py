@@ -9,6 +9,7 @@ from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
+from django.utils.text import capfirst
 from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods
@@ -37,7 +38,7 @@ def backups(request: HttpRequest) -> HttpResponse:
     if button := BUTTONS.get(request.POST.get("do", "")):
         demand(request, button[0])
         with refusals_told(request):
-            invoke(request, button[0], {})
+            _warn(request, invoke(request, button[0], {}).get("LeftBehind", ""))
             messages.success(request, button[1])
         return redirect("backups")
     shown = _status(request)
@@ -47,15 +48,21 @@ def backups(request: HttpRequest) -> HttpResponse:
     form = BackupForm(shown.settings, request.POST)
     if form.is_valid():
         try:
-            key = invoke(request, SET, form.payload())["Password"]
+            answer = invoke(request, SET, form.payload())
         except Refusal as refusal:
             form.refuse(refusal)
         else:
-            if key:  # no redirect, because the session must not hold the key
+            _warn(request, answer["LeftBehind"])
+            if key := answer["Password"]:  # no redirect, because the session must not hold the key
                 return render(request, "backup/key.html", {"key": key, "shown": _status(request)})
             messages.success(request, "The settings of the backups are saved.")
             return redirect("backups")
     return _page(request, shown, form)
+
+
+def _warn(request: HttpRequest, left_behind: str) -> None:
+    if left_behind:
+        messages.warning(request, f"{capfirst(left_behind)}.")
 
 
 def _status(request: HttpRequest) -> BackupStatusResponse:

@@ -12,19 +12,23 @@ import re
 import select
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import time
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
+from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
+
+import psutil
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.faults import LOCKED, refusal_of
+from node.backup.rules.faults import FULL, LOCKED, refusal_of
 from node.backup.rules.location import Address, Kind, Location, host_key_of
 from node.backup.rules.snapshots import Entry, Saved, Stored
 from node.backup.rules.tags import Tags
@@ -48,6 +52,17 @@ END_S: Final = 3.0
 CHUNK: Final = 1 << 20
 ERRORS_MAX: Final = 1 << 20
 FORGET_AT_ONCE: Final = 500
+STARTED: Final = "started"
+# A restic that runs renews its lock every five minutes. After this time, all of them take it for left over.
+LOCK_RENEWED: Final = timedelta(minutes=30)
+
+
+class Lock(NamedTuple):
+    """A lock of the repository: its holder, and when that renewed it."""
+
+    host: str
+    pid: int
+    at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +153,7 @@ class Restic:
         `include` has restic's patterns. With `verify`, restic reads the files again and compares their checksums.
         """
         options = [f"--include={one}" for one in include] + ["--verify"] * verify
+        options += ["--sparse"] * keeps_holes()
         self._run("restore", f"--target={target}", *options, "--", snapshot)
 
     def forget(self, snapshots: Sequence[str]) -> None:
@@ -147,7 +163,12 @@ class Restic:
 
     def prune(self) -> None:
         """Delete the data that no snapshot needs."""
-        self._run("prune")
+        try:
+            self._run("prune")
+        except Refusal as refusal:
+            if refusal.code != FULL:
+                raise
+            self._run("prune", "--max-repack-size=0")  # it then copies nothing, and frees a little less
 
     def check(self, part: int = 1, of: int = 1) -> None:
         """Check the structure of the repository, and read one part of its data."""
@@ -181,7 +202,38 @@ class Restic:
                     raise
             pause(wait_s)
             wait_s = min(2 * wait_s + 1, 30)
-            self._run("unlock")
+            if all(map(self._is_left_over, self._locks())):
+                self._run("unlock")
+
+    def _locks(self) -> Iterator[Lock]:
+        for key in b"".join(self._output("list", "locks", "--no-lock")).decode().split():
+            with suppress(Refusal):  # it has just been renewed or removed
+                found = json.loads(b"".join(self._output("cat", "lock", key, "--no-lock")))
+                yield Lock(
+                    found.get("hostname", ""), found.get("pid", 0), datetime.fromisoformat(found["time"])
+                )
+
+    def _is_left_over(self, lock: Lock) -> bool:
+        """Say whether the holder of a lock has certainly ended.
+
+        restic's `unlock` takes any lock with this host name for one of this machine. Many machines are called debian.
+        """
+        own = lock.host == socket.gethostname() and (self.folder / STARTED / str(lock.pid)).exists()
+        return datetime.now(UTC) - lock.at > LOCK_RENEWED or (own and not psutil.pid_exists(lock.pid))
+
+    @contextmanager
+    def _noted(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
+        """Note that a process is one of this site. The note stays if it fails, because so may its lock."""
+        notes, old = self.folder / STARTED, time.time() - 2 * NUMBERS.backup_step_s
+        notes.mkdir(exist_ok=True)
+        for path in notes.iterdir():
+            with suppress(FileNotFoundError):
+                if path.stat().st_mtime < old:
+                    path.unlink()
+        (note := notes / str(process.pid)).touch()
+        yield
+        if process.returncode == 0:
+            note.unlink(missing_ok=True)
 
     def _once(
         self, arguments: Sequence[str], cwd: Path | None, within_s: float, unread: list[str] | None
@@ -189,7 +241,8 @@ class Restic:
         leave_if_stopping()
         until = time.monotonic() + within_s
         with self._command() as (command, variables, log), tempfile.TemporaryFile(dir=self.folder) as errors:
-            with _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno()) as process:
+            started = _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno())
+            with started as process, self._noted(process):
                 assert process.stdout is not None
                 waiting = select.poll()
                 waiting.register(process.stdout, select.POLLIN)
@@ -232,6 +285,13 @@ class Restic:
         with tempfile.TemporaryDirectory(prefix="ssh-", dir=self.folder) as private:
             option = f"--option=sftp.command={_ssh(address, given, Path(private))}"
             yield [*command, option], variables, Path(private, "log")
+
+
+@cache
+def keeps_holes() -> bool:
+    """Say whether restic can restore sparse files as such, which it does since 0.15."""
+    asked = [_program("restic", "restic"), "restore", "--help"]
+    return b"--sparse" in subprocess.run(asked, capture_output=True, check=False).stdout
 
 
 def _ssh(address: Address, given: Location, folder: Path) -> str:

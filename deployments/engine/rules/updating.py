@@ -54,9 +54,13 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def _unanswered(facts: Facts, update: Update, now: datetime) -> bool:
-    """Say whether a round has failed only because the site that it needs was silent, which may restart just now."""
+    """Say whether a round has failed only because the site that it needs was silent, which may restart just now.
+
+    A move that has begun to copy waits for as long as its deadline allows: its copies go on where they were cut off.
+    """
     checks = {one["check"] for one in facts.bidding.lines} if isinstance(facts.bidding, Unplaced) else set()
-    patient = now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
+    copying = update.move is not None and update.move.copied_at is not None and not update.back
+    patient = copying or now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
     return patient and checks - {"peer", "volume"} == {"answer"}
 
 

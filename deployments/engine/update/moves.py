@@ -23,6 +23,7 @@ from deployments.services.timeline import record
 from deployments.transfer.moving import demand_movable, volumes_on
 from deployments.transfer.services import (
     COPY_SINCE,
+    backups_follow,
     source_delete,
     transfer_cancel,
     transfer_finish,
@@ -137,7 +138,7 @@ def move_of(deployment: Deployment, update: models.Update) -> Move:
         ran_elsewhere=any(way.holder != way.origin for way in ways.values()),
         volumes=bool(wanted),
         copying=None if None in wanted and copying is not TransferState.FAILED else copying,
-        copied_at=max((one.changed_at for one in begun), default=None),
+        copied_at=max((one.changed_at for one in transfers.values()), default=None),
         trouble=trouble,
     )
 
@@ -211,6 +212,7 @@ def clear_up(deployment: Deployment, update: models.Update) -> None:
             elif not arrived:
                 volume_delete(copy)
             elif update.state == UpdateState.DONE:
+                backups_follow(source, copy)
                 source_delete(transfer)
                 sizes = (
                     f"{show_bytes(transfer.sent_bytes)} sent, {show_bytes(transfer.final_bytes)} in the pause"

@@ -23,6 +23,7 @@ REASONS: Final = {"schedule": "with the site", "request": "on request", "change"
 # The site's hints also serve its pages, so they name no options.
 OPTIONS: Final = {
     "volume_exists": "--replace puts the backup in its place, and --as NAME beside it",
+    "volume_elsewhere": "--to MACHINE says which machine gets it, and --as NAME gives it another name",
     "node_gone": "--to MACHINE names another one",
 }
 MOST: Final = 1_000
@@ -129,7 +130,7 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
 )
 @click.option("--as", "As", default="", metavar="NAME", help="The volume that gets it; default: its own.")
 @click.option(
-    "--to", "To", default="", metavar="MACHINE", help="A node or another site; default: where it was."
+    "--to", "To", default="", metavar="MACHINE", help="A node or another site; default: that of the volume."
 )
 @click.option(
     "--file", "File", default="", metavar="PATH", help="Only this file; the path begins at the volume."

@@ -115,6 +115,10 @@ def restore(
             )
         for line in _left_out_lines(answer["left_out"]):
             out.line(line)
+        out.line(
+            "whatever people did after that time is undone: new accounts, deployments and secrets are gone, and "
+            "closed accounts, revoked tokens, ended shares and ended sites count again; end those once more"
+        )
         out.line(f"the site refuses messages of other nodes that expire before {answer['messages_from']}")
         out.line(f"start it with {DMS} up; it then removes workloads that the backup does not know")
 

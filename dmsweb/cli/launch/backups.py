@@ -7,19 +7,21 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 STATUS: Final = "/dms/backup/status"
 LOOK_S: Final = 0.5
 SET_TIMEOUT_S: Final = 120.0
+FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
 KEEP: Final = click.IntRange(0, 1000)
 
 backups = verbs("backups", help="Back up the site and its volumes on a schedule, and prove the backups.")
@@ -32,26 +34,21 @@ def admission_options(command: Command) -> Command:
         click.option(
             "--host-key", metavar="KEY", help="For SFTP: the server's public key, or a file with it."
         ),
-        click.option("--ssh-key", type=click.File(), help="For SFTP: a private key without a passphrase."),
+        click.option("--ssh-key", type=FILE, help="For SFTP: a private key without a passphrase."),
         click.option("--region", metavar="NAME", help="For S3, if the server needs one."),
-        click.option(
-            "--key-file", type=click.File(), help="File with the repository's key; - is standard input."
-        ),
+        click.option("--key-file", type=FILE, help="File with the repository's key; - is standard input."),
     ):
         command = option(command)
     return command
 
 
 def admission(
-    address: str, key_file: IO[str] | None, region: str | None, ssh_key: IO[str] | None, host_key: str | None
+    address: str, key_file: str | None, region: str | None, ssh_key: str | None, host_key: str | None
 ) -> dict[str, str]:
     """Return the members of a `Location`. No secret is an option: every user of the machine can read command lines."""
     if host_key and Path(host_key).is_file():
-        host_key = Path(host_key).read_text(errors="replace")
-    try:
-        key, private = (file.read().strip() if file else "" for file in (key_file, ssh_key))
-    except UnicodeDecodeError:
-        raise click.UsageError("--key-file and --ssh-key take files with text") from None
+        host_key = read_text(host_key)
+    key, private = (read_text(file).strip() if file else "" for file in (key_file, ssh_key))
     found = {"key": key, "region": region or "", "ssh_key": private, "host_key": host_key or ""}
     if address.startswith("s3:"):
         found["access_key"] = os.environ.get("AWS_ACCESS_KEY_ID") or asked("Access key of S3")
@@ -89,6 +86,8 @@ def set_(session: Session, address: str, **options: Any) -> None:
 
     def people(out: Output) -> None:
         _settings_lines(out, answer["Settings"])
+        if lost := answer.get("LeftBehind"):
+            out.line(lost)
         if answer["Password"]:
             out.line(f"\nthe key of the backups:  {answer['Password']}\n")
             out.line(
@@ -160,7 +159,9 @@ def remove(session: Session, forget_key: bool) -> None:
     """Invoke /dms/backup/remove."""
     if not forget_key:
         raise click.UsageError("the site would forget the key of the backups; keep it, and give --forget-key")
-    session.show(session.call("/dms/backup/remove"), lambda out: out.line("the site makes no more backups"))
+    answer = session.call("/dms/backup/remove")
+    lines = filter(None, ("the site makes no more backups", answer.get("LeftBehind")))
+    session.show(answer, lambda out: out.line("\n".join(lines)))
 
 
 def minute(moment: str) -> str:

@@ -10,6 +10,7 @@ from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import Location
 
 EXISTS: Final = "repository_exists"
+FULL: Final = "disk_full"
 LOCKED: Final = "repository_locked"
 MISSING: Final = "repository_missing"
 WRONG_KEY: Final = "wrong_key"
@@ -49,7 +50,7 @@ KNOWN: Final = (
         "the repository's server cannot be reached",
         "check its address, its certificate and the network",
     ),
-    ("disk_full", "no space left|quota exceeded", "a disk is full", "free some space, or keep fewer backups"),
+    (FULL, "no space left|quota exceeded", "a disk is full", "free some space, or keep fewer backups"),
     (
         "repository_denied",
         "permission denied|read-only file system",

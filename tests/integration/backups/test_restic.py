@@ -5,10 +5,12 @@ from __future__ import annotations
 import dataclasses
 import os
 import signal
+from dataclasses import replace
 
 import psutil
 import pytest
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import Location
 from node.backup.rules.tags import Tags
@@ -89,3 +91,19 @@ def test_the_lock_of_a_killed_restic_is_removed(restic, saved):
     assert list(locks.iterdir())
     restic.check()
     assert not list(locks.iterdir())
+
+
+def test_a_lock_that_this_site_has_not_taken_stays_although_it_has_the_same_host_name(
+    restic, saved, monkeypatch
+):
+    """Another machine of that name cannot be told from a process here that has ended."""
+    other = replace(restic, folder=restic.folder.parent / "another machine")
+    chunks, process = reading(other, saved)
+    process.send_signal(signal.SIGKILL)
+    with pytest.raises(Refusal):
+        list(chunks)
+    with monkeypatch.context() as patch, pytest.raises(Refusal) as refusal:
+        patch.setattr("workers.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=3.0))
+        restic.check()
+    assert refusal.value.code == "repository_locked"
+    other.check()

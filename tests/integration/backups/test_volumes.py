@@ -6,18 +6,30 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from django.conf import settings
 from django.utils import timezone
 
+from capabilities.services import identity_for_user
 from deployments.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.backup.services import backup_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
 from deployments.quota.services import quota_set
-from node.backup.models import Snapshot
+from deployments.transfer import progress
+from dmsweb.accounts.services import user_create
+from dmsweb.backup.repository import back_up
+from node.backup.models import BackupRun, Snapshot
+from node.backup.rules.tags import Tags
+from node.backup.services import site_did, snapshot_note
 from node.models import Volume
+from node.notice.models import Notice
 from tests.support import trees
 from tests.support.backups import set_up_repository
 from tests.support.require import require
@@ -223,3 +235,109 @@ def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: P
     read = [*view_of(tmp_path / "volume"), "cat", "volume/swapped/secret"]
     done = subprocess.run(read, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=30)
     assert done.returncode == 1 and not done.stdout
+
+
+def test_a_restore_under_a_new_name_goes_on_with_its_half_made_copy(site: Place) -> None:
+    site.volume("data", "precious")
+    transfer = Transfer.objects.get(pk=site.ask("restore", Backup=saved(site, "data"), As="back")["ID"])
+    progress.copy_open(transfer, progress.request_of(transfer, progress.source_of(transfer)))
+    assert site.worked(transfer.pk).state == "done"
+    assert (site.folder("back") / "notes").read_text() == "precious"
+
+
+def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: Place, tmp_path: Path) -> None:
+    site.volume("data")
+    with (site.folder("data") / "disk").open("wb") as file:
+        file.write(b"begin")
+        file.truncate(64 * MIB)
+    number = saved(site, "data")
+    quota_set(site.alice, {"disk_bytes": 16 * MIB})
+    assert restored(site, number, As="back") == ("done", "")
+    snapshot_restore(site_restic(), Snapshot.objects.get(pk=number), tmp_path / "new")
+    for folder in (site.folder("back"), tmp_path / "new"):
+        assert described(folder) == described(site.folder("data"))
+        assert (folder / "disk").stat().st_blocks * 512 < MIB
+
+
+def test_a_deleted_volume_does_not_come_back_unasked_beside_its_copy(site: Place) -> None:
+    number = noted(site, "data")
+    Volume.objects.update(node=world.make_node())
+    Snapshot.objects.update(volume=None)
+    assert "another one called data" in refused(
+        "volume_elsewhere", site, "restore", Backup=number, Replace=True
+    )
+    assert site.ask("restore", Backup=number, To=site.node.peer_id)["State"] == "copying"
+
+
+def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(site: Place) -> None:
+    number, root = noted(site, "data"), identity_for_user(user_create("root", admin=True))
+
+    def listed(name: str) -> list[int]:
+        return [one["ID"] for one in site.ask("list/backups", root, Name=name)["Backups"]]
+
+    assert listed("data") == [number]
+    Volume.objects.create(node=site.node, owner=root, folder="other", name="data")
+    assert (listed("data"), listed("alice/data")) == ([], [number])
+
+
+def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: Place) -> None:
+    number, operator = noted(site, "data"), identity_for_user(user_create("opa", role="operator"))
+    assert site.ask("list/backups", operator)["Backups"] == []
+    refused("not_found", site, "restore", operator, Backup=number, Replace=True)
+    refused("not_found", site, "restore/files", operator, Backup=number)
+    refused("not_authorized", site, "backup/choose", operator, Name="data")
+
+
+def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> None:
+    one, other = site.volume("one"), site.volume("other")
+    ends = [
+        (one, "exit code 1"),
+        (other, "exit code 2"),
+        (one, "a disk is full"),
+        (one, ""),
+        (one, "a disk is full"),
+    ]
+    for volume, fault in ends:
+        backup_ended(volume, answers=None, fault=fault)
+    told = Notice.objects.values_list("to", "title", "path")
+    assert (
+        list(told) == [(site.alice.pk, "The volume one has got no backup", f"/volumes/{one.pk}/backups/")] * 3
+    )
+
+
+def test_another_repository_says_which_backups_stay_behind(site: Place, tmp_path: Path) -> None:
+    noted(site, "data")
+    root = identity_for_user(user_create("root", admin=True))
+    assert site.ask("/dms/backup/set", root, KeepDaily=3)["LeftBehind"] == ""
+    said = site.ask("/dms/backup/set", root, Address=str(tmp_path / "other"))["LeftBehind"]
+    assert f"1 backup of 1 volume, which stay in {tmp_path / 'repository'}" in said
+
+
+@pytest.mark.django_db(databases=["default", "nonces"])
+def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Path) -> None:
+    require("root")
+    (disk := tmp_path / "disk").mkdir()
+    with ExitStack() as stack:
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", disk], check=True)
+        stack.callback(subprocess.run, ["umount", disk], check=True)
+        root = identity_for_user(user_create("root", admin=True))
+        site.ask(
+            "/dms/backup/set",
+            root,
+            Address=str(disk / "repository"),
+            KeepDaily=1,
+            KeepWeekly=0,
+            KeepMonthly=0,
+        )
+        for days in (6, 5):
+            (tmp_path / "old").write_bytes(os.urandom(4 * MIB))
+            old = site_restic().backup(tmp_path / "old", Tags(site_did(), "schedule"))
+            row = snapshot_note(old, reason="schedule")
+            Snapshot.objects.filter(pk=row.pk).update(created_at=timezone.now() - timedelta(days=days))
+        (ballast := settings.DMS_HOME.path("ballast")).write_bytes(os.urandom(5 * MIB))
+        stack.callback(ballast.unlink)
+        stack.enter_context(
+            patch("dmsweb.backup.saving.databases.snapshot", return_value={})
+        )  # it is in memory
+        assert back_up(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
+        assert len(site_restic().snapshots()) == 1

@@ -106,3 +106,13 @@ def test_rows_are_learnt_from_the_tags_of_this_sites_finished_snapshots(row, peo
     rows = {one.restic_id[0]: (one.volume, one.owner) for one in Snapshot.objects.all()}
     assert rows == {"a": (None, bob), "b": (volume, bob), "e": (None, None), "1": (None, None)}
     assert snapshots_expire(row, listed, now=now) == ["c" * 64]
+
+
+def test_a_failure_for_another_cause_is_another_notice(row):
+    for fault in (
+        "db of ann: exit code 1",
+        "db of ann: exit code 2",
+        "the repository's server cannot be reached",
+    ):
+        run_end(run_request("backup"), "it has failed", [fault])
+    assert told() == [("alice", "The backup failed")] * 2

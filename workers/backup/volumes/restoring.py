@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import stat
+import subprocess
 import tarfile
 import uuid
 from collections.abc import Callable, Iterator
@@ -26,7 +29,7 @@ from node.workers.locks import locked_if_free
 from node.workers.stopping import leave_if_stopping
 from workers.allocation.terminals import AllocationTerminals
 from workers.backup.access import backup_folder, site_restic
-from workers.backup.restic import Restic, lines_of
+from workers.backup.restic import Restic, keeps_holes, lines_of
 from workers.backup.volumes import owners
 from workers.backup.volumes.mirror import room_here
 from workers.backup.volumes.running import Running
@@ -39,6 +42,7 @@ from workers.transfer.known import Known
 from workers.transfer.passes import Pass
 
 SEND: Final = Command(files="send", argv=("/",))
+HOLES_FROM_BYTES: Final = 1 << 20
 
 
 class Fetched:
@@ -83,6 +87,8 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
     try:
         fetched = Fetched(restic, snapshot, place)
         if not fetched.owners:
+            if not keeps_holes():
+                _holes_dig(fetched.folder)
             fetched.folder.rename(folder)
             return
         whole.mkdir()
@@ -104,6 +110,17 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
         remove_folder(place)
 
 
+def _holes_dig(folder: Path) -> None:
+    """Free the blocks of zeros in the large files of a folder, and leave their times as they are."""
+    files = (Path(above, name) for above, _, names in os.walk(folder) for name in names)
+    for path in files:
+        status = path.lstat()
+        if stat.S_ISREG(status.st_mode) and status.st_size > HOLES_FROM_BYTES:
+            # On a file system without holes it fails, and the file stays whole.
+            subprocess.run(["fallocate", "--dig-holes", path], capture_output=True, check=False)
+            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
 @contextmanager
 def _lasting() -> Iterator[None]:
     """Let a fault of the repository end the restore: one that succeeded hours later would surprise its owner."""
@@ -123,9 +140,10 @@ def fetched_for(transfer: Transfer) -> Fetched:
     """Return the files that a transfer restores. They stay until it has ended."""
     snapshot, place = _snapshot_of(transfer), backup_folder("restores", transfer.key.hex)
     left, why = room_here()
-    if not place.exists() and (size := snapshot.size_bytes or 0) > left:
-        raise Fault("no_room", f"the backup has {show_bytes(size)}, and {why}")
     with _lasting():
+        size = snapshot.disk_bytes if keeps_holes() else snapshot.size_bytes or 0
+        if not place.exists() and size > left:
+            raise Fault("no_room", f"the backup has {show_bytes(size)}, and {why}")
         return Fetched(site_restic(), snapshot, place)
 
 

@@ -13,12 +13,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import update_cancel
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
-from deployments.models import Deployment, Transfer
+from deployments.models import Deployment, Transfer, VolumeBackup
 from deployments.move.services import deployment_move, route_of
 from deployments.nodes.services.notice import notices_give
 from deployments.rules.states import TransferState
 from deployments.services.stop import stop_ask
 from deployments.transfer.services import transfer_end, transfer_open, transfer_set
+from node.backup.models import Snapshot
 from node.machine.services.drain import drain, undrain
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
@@ -325,3 +326,15 @@ def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
     another()
     played(row)
     assert not row.updates.exists()
+
+
+def test_the_backups_of_a_volume_and_the_wish_for_none_follow_its_move(here: Node) -> None:
+    row, there, source = shop(here), another(), Volume.objects.get()
+    Snapshot.objects.create(restic_id="0", volume=source, node=here, owner=row.owner, folder="f", name="data")
+    VolumeBackup.objects.create(volume=source, left_out=True)
+    move(row)
+    caught_up(row)
+    copied()
+    played(row)
+    moved, snapshot = Volume.objects.get(node=there), Snapshot.objects.get()
+    assert (snapshot.volume, snapshot.node, moved.backup.left_out) == (moved, there, True)

@@ -1,0 +1,35 @@
+"""Reads the text files that people name on the command line."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import click
+
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.text import encoding_of, text_in
+
+MAX_BYTES: Final = 16 << 20
+
+
+def read_text(name: str | Path, *, max_bytes: int = MAX_BYTES, hint: str = "") -> str:
+    """Return the text of a file, or of standard input for `-`. Raise Refusal, with `hint` if it is absent or large."""
+    try:
+        with click.open_file(name, "rb") as file:
+            data = file.read(max_bytes + 1)
+    except OSError as fault:
+        raise _unreadable(name, fault.strerror or "it cannot be read", hint) from None
+    if len(data) > max_bytes:
+        raise _unreadable(name, f"it has more than {max_bytes >> 10} KiB", hint)
+    try:
+        return text_in(data)
+    except UnicodeDecodeError as fault:
+        line = data.count(b"\n", 0, fault.start) + 1
+        raise _unreadable(
+            name, f"line {line} is not {encoding_of(data).upper()}", "save it as UTF-8"
+        ) from None
+
+
+def _unreadable(name: str | Path, why: str, hint: str) -> Refusal:
+    return Refusal("unreadable_file", f"{str(name)[:200]}: {why}", hint=hint)
