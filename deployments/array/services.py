@@ -23,7 +23,7 @@ from deployments.quota.rules import Amounts, broken
 from deployments.quota.services import limits_of
 from deployments.removal import deployments_delete
 from deployments.rules import states
-from deployments.rules.names import name_of
+from deployments.rules.names import name_checked, name_of
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import series_wake
 from deployments.services.stop import stop_ask
@@ -70,7 +70,7 @@ def array_submit(
             owner=owner,
             team=options.team,
             orchestrator=node,
-            name=name_of(ensemble, options.name),
+            name=name_checked(name_of(ensemble, options.name)),
             at_once=tasks.at_once,
             retries=options.retries,
             retry_pause_s=options.retry_pause_s,

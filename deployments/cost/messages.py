@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import AliasChoices, BeforeValidator, Field
 
 from capabilities.rules.refusal import Reason
 from deployments.cost.rules.amounts import Sum
@@ -14,7 +14,7 @@ from deployments.cost.rules.contract import ContractState, SignedContract, Trans
 from deployments.cost.rules.lines import LinesBy
 from deployments.cost.rules.papers import REFERENCE_MAX, TEXT, Moment, Signature
 from deployments.cost.rules.statement import SignedStatement, StatementState
-from deployments.cost.rules.terms import TERMS_MAX, Model, Payment, Room, Termination, Terms
+from deployments.cost.rules.terms import TERMS_MAX, Cpu, Model, Payment, Room, Termination, Terms
 from node.actors.rules.message import Message
 from node.capability.rules.money import Money
 
@@ -223,13 +223,31 @@ class AskedDuration(Message):
     end_date: Moment
 
 
-class ContractRequest(Message):
-    """The terms that this site proposes."""
+class AskedCpu(Cpu):
+    """A number of cores."""
 
-    participants: AskedParticipants
+    clock_speed: float = Field(0, ge=0, description=NO_EFFECT)
+
+
+class AskedRoom(Room):
+    """The most that the work under a contract may hold at once. A resource that is left out has no limit."""
+
+    cpu: AskedCpu | None = None
+
+    def agreed(self) -> Room:
+        """Return what is signed."""
+        return Room(**dict(self) | {"cpu": self.cpu and Cpu(cores=self.cpu.cores)})
+
+
+class ContractRequest(Message):
+    """The terms that this site proposes. The original's `contract_participants` stands for `participants`."""
+
+    participants: AskedParticipants = Field(
+        validation_alias=AliasChoices("participants", "contract_participants")
+    )
     duration: AskedDuration
     payment_details: AskedPayment
-    resource_configuration: Room = Field(default_factory=Room)
+    resource_configuration: AskedRoom = Field(default_factory=AskedRoom)
     termination_option: Termination = Field(default_factory=Termination)
     contract_terms: str = Field("", max_length=TERMS_MAX, pattern=TEXT, description="Free text.")
     solution_enabler_did: Party = Field("", description="Only one of the two sites.")
@@ -241,7 +259,9 @@ class ContractRequest(Message):
     def unsupported(self, parties: Iterable[str]) -> Iterator[Reason]:
         """Yield each field of the original that would have no effect."""
         payment, known = self.payment_details, ("", *parties)
+        cpu = self.resource_configuration.cpu
         found = {
+            "resource_configuration.cpu.clock_speed": (cpu and cpu.clock_speed, "a speed of the processor"),
             "solution_enabler_did": (self.solution_enabler_did not in known, "a third party as host"),
             "payment_validator_did": (self.payment_validator_did not in known, "a third party as validator"),
             "penalties": (self.penalties, "a penalty"),

@@ -2,11 +2,26 @@
 
 from __future__ import annotations
 
+import re
+
+from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import Ensemble
 
 NAME_MAX = 60
+# With these a name could move the cursor of a terminal, begin a line of a log, or turn the text around.
+_CONTROL = re.compile("[\\x00-\\x1f\\x7f-\\x9f\\u2028-\\u202e\\u2066-\\u2069]")
 
 
 def name_of(config: Ensemble, asked: str = "") -> str:
     """Return the name that a deployment of the ensemble gets."""
     return (asked or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
+
+
+def name_checked(name: str) -> str:
+    """Return the name for something new. Raise Refusal if it has a control character."""
+    if found := _CONTROL.search(name):
+        text = f"the name {name!a} has the control character U+{ord(found[0]):04X}"
+        raise Refusal(
+            "invalid_name", text, status=422, hint="remove it; a file from Windows ends each line with U+000D"
+        )
+    return name

@@ -18,7 +18,7 @@ from deployments.messages import NewDeploymentRequest
 from deployments.models import Schedule
 from deployments.plan.consent import demand_consent
 from deployments.price.services import AGREE, question_of
-from deployments.rules.names import NAME_MAX, name_of
+from deployments.rules.names import NAME_MAX, name_checked, name_of
 from deployments.schedule import checks, rules
 from deployments.schedule.messages import OneOff, ScheduleSetRequest
 from deployments.schedule.services import own_called, times_put, timing_asked
@@ -56,7 +56,7 @@ def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: 
     one_off = asked.one_off and _beside(owner, asked.one_off)
     timing = timing_asked(asked, Timing() if one_off else ensemble.timing)
     _refuse_untimed(timing)
-    name = name_of(ensemble, asked.name)
+    name = name_checked(name_of(ensemble, asked.name))
     if one_off and not asked.name:
         name = f"{(one_off.id or name)[:30]}-{one_off.service}"[:NAME_MAX]
     old = own_called(owner, name, replaces=asked.replace)

@@ -74,7 +74,7 @@ def contract_create(call: Call, request: ContractRequest) -> ContractInfo:
         raise Refusal("invalid_contract", reason.message, status=422, hint=hint, reasons=(reason,))
     terms = Terms(
         participants=Participants(provider=provider, requestor=requestor),
-        resource_configuration=request.resource_configuration,
+        resource_configuration=request.resource_configuration.agreed(),
         duration=Duration(
             start_date=request.duration.start_date or call.now, end_date=request.duration.end_date
         ),

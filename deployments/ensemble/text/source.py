@@ -12,18 +12,12 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
+from capabilities.rules.text import encoding_of
 from deployments.ensemble.problems import Mark, Report
 
 SPLIT = "use templates or anchors for what repeats, or split the ensemble"
 # YAML allows only printable characters, tabs and line breaks; this matches all others.
 _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-# Byte order marks. Windows programs save text as UTF-16 and say so with one.
-_MARKED = (
-    (b"\xff\xfe\x00\x00", "utf-32"),
-    (b"\x00\x00\xfe\xff", "utf-32"),
-    (b"\xff\xfe", "utf-16"),
-    (b"\xfe\xff", "utf-16"),
-)
 
 
 def too_large(report: Report, max_bytes: int) -> None:
@@ -79,7 +73,7 @@ def decode(source: str | bytes, report: Report, *, max_bytes: int) -> str | None
 
 
 def _text_of(source: bytes, report: Report) -> str | None:
-    encoding = next((name for start, name in _MARKED if source.startswith(start)), "utf-8")
+    encoding = encoding_of(source)
     try:
         return source.decode(encoding)
     except UnicodeDecodeError as fault:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +11,9 @@ from typing import Any, Final
 import click
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.reading import read_text
 
 LINES_MAX_BYTES: Final = NUMBERS.request_max_bytes // 2
 _OPTIONS: Final = (
@@ -89,19 +90,8 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _lines(name: str) -> list[str]:
+    hint = "a large file can be uploaded, so that each task of --array reads the line of its index"
     try:
-        with sys.stdin.buffer if name == "-" else Path(name).open("rb") as file:
-            data = file.read(LINES_MAX_BYTES + 1)
-    except OSError as fault:
-        raise click.UsageError(f"--array-file {name}: {fault.strerror}") from None
-    if len(data) > LINES_MAX_BYTES:
-        raise click.UsageError(
-            f"--array-file {name}: it has more than {LINES_MAX_BYTES >> 10} KiB; upload it, and let each task of "
-            "--array read the line of its index"
-        )
-    try:
-        text = data.decode("utf-8-sig")
-    except UnicodeDecodeError as fault:
-        number = data.count(b"\n", 0, fault.start) + 1
-        raise click.UsageError(f"--array-file {name}: line {number} is not UTF-8") from None
-    return [line.removesuffix("\r") for line in text.removesuffix("\n").split("\n")]
+        return read_text(name, max_bytes=LINES_MAX_BYTES, hint=hint).removesuffix("\n").split("\n")
+    except Refusal as refusal:
+        raise click.UsageError(f"--array-file {refusal.told}") from None

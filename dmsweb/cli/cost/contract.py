@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import IO, Any, Final, TypeVar, get_args
+from typing import Any, Final, TypeVar, get_args
 
 import click
 from click.core import ParameterSource
@@ -17,6 +17,7 @@ from deployments.cost.rules.contract import short
 from deployments.cost.rules.terms import FEE_PATTERN, NS, RESOURCE_FEES, Model, PaymentPeriod, TimeUnit
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from node.pages.rules.formats import span
 
@@ -106,8 +107,12 @@ def _show(session: Session, one: Mapping[str, Any]) -> None:
 @click.option(
     "--terms", default="", metavar="TEXT", help="Further terms, which both sign and nothing enforces."
 )
-@click.option("--file", type=click.File("rb"), help="Take all terms from this JSON, in the original's form.")
-def new(session: Session, file: IO[bytes] | None, **given: Any) -> None:
+@click.option(
+    "--file",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    help="Take all terms from this JSON, in the original's form.",
+)
+def new(session: Session, file: str | None, **given: Any) -> None:
     """Invoke /dms/tokenomics/contract/create."""
     if file is None:
         try:
@@ -120,9 +125,10 @@ def new(session: Session, file: IO[bytes] | None, **given: Any) -> None:
     ):
         raise click.UsageError("--file has all terms, so it takes no other options")
     elif not isinstance(
-        request := gojson.loads(file.read(FILE_MAX_BYTES + 1), max_bytes=FILE_MAX_BYTES), dict
+        request := gojson.loads(read_text(file, max_bytes=FILE_MAX_BYTES).encode(), max_bytes=FILE_MAX_BYTES),
+        dict,
     ):
-        raise click.UsageError(f"{file.name} must hold a JSON object")
+        raise click.UsageError(f"{file} must hold a JSON object")
     _show(session, session.call(f"{CONTRACT}/create", request))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import IO, Any, Final
+from typing import Any, Final
 
 import click
 from pydantic import ValidationError
@@ -27,6 +27,7 @@ from deployments.cost.rules.lines import (
 from deployments.cost.rules.papers import Deed
 from deployments.cost.rules.statement import SignedStatement
 from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from node.pages.rules.spreadsheets import comma_separated
 from node.pages.rules.states import STATES
@@ -176,17 +177,17 @@ def _tell(out: Output, paper: SignedStatement) -> None:
     help="Check the signatures and the sums in the file of a statement; needs no site.",
     group=statement,
 )
-@click.argument("file", type=click.File("rb"))
-def verify(session: Session, file: IO[bytes]) -> None:
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+def verify(session: Session, file: str) -> None:
     """Check a file that `show --signed` or the page has given."""
     try:
         paper = SignedStatement.model_validate(
-            gojson.loads(file.read(FILE_MAX_BYTES + 1), max_bytes=FILE_MAX_BYTES)
+            gojson.loads(read_text(file).encode(), max_bytes=FILE_MAX_BYTES)
         )
     except (ValidationError, gojson.JsonFault) as fault:
         why = fault.detail if isinstance(fault, gojson.JsonFault) else _first(fault)
         hint = f"{DMS} statement show ID --signed prints one"
-        raise Refusal("invalid_statement", f"{file.name} is no statement: {why}", hint=hint) from None
+        raise Refusal("invalid_statement", f"{file} is no statement: {why}", hint=hint) from None
     paper.verify()
     if not paper.complete:
         raise Refusal("statement_unsigned", f"only {min(paper.signers)} has signed the statement")

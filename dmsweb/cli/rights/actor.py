@@ -8,9 +8,7 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import click
@@ -20,6 +18,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 
 _LONGEST_S = NUMBERS.envelope_max_ahead_s + 10.0
@@ -139,7 +138,7 @@ def _post(session: Session, verb_: str, file: str, dest: str) -> tuple[Any, dict
 
     The site forwards an envelope for another site to `dest`, or without `dest` to the known address of its receiver.
     """
-    text = sys.stdin.read() if file == "-" else _read(file)
+    text = read_text(file, hint="give a file that contains an envelope")
     # The text is sent unchanged: serialising the document again could invalidate its signature.
     asked = _object(text, "the envelope")
     # The site waits for an answer until the message expires, which may take longer than other calls.
@@ -330,13 +329,3 @@ def _object(text: str, what: str) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise click.UsageError(f"{what} must be a JSON object")
     return document
-
-
-def _read(file: str) -> str:
-    try:
-        return Path(file).read_text()
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) and error.strerror else "this is not UTF-8 text"
-        raise Refusal(
-            "unreadable_file", f"{file}: {reason}", hint="give a file that contains an envelope"
-        ) from None

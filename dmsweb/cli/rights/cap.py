@@ -7,7 +7,6 @@ token. The printed token lists are for messages that come through other nodes, a
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,6 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.user import accounts, note
 from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.ways import told
 
@@ -97,18 +97,9 @@ def read_tokens(text: str) -> tuple[Token, ...]:
     from capabilities.rules.gojson import loads
     from capabilities.token.rules.tokens import TokenList
 
-    if text == "-":
-        data = sys.stdin.buffer.read(LARGEST + 1)
-    elif text.lstrip().startswith("{"):
-        data = text.encode()
-    else:
-        try:
-            with Path(text).open("rb") as file:
-                data = file.read(LARGEST + 1)
-        except OSError as error:
-            hint = "give the JSON text, the name of a file, or - for standard input"
-            raise Refusal("unreadable_file", f"{text[:80]}: {error.strerror}", hint=hint) from None
-    return TokenList.of_any(loads(data, max_bytes=LARGEST)).tokens
+    if not text.lstrip().startswith("{"):
+        text = read_text(text, hint="give the JSON text, the name of a file, or - for standard input")
+    return TokenList.of_any(loads(text.encode(), max_bytes=LARGEST)).tokens
 
 
 @verb(

@@ -14,6 +14,7 @@ from deployments.ensemble.members.machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
@@ -83,9 +84,9 @@ def start(
         params["checksum"] = checksum
     found = keys or tuple(sorted(Path.home().glob(".ssh/id_*.pub")))
     if found:
-        params["ssh_keys"] = [key.read_text(encoding="utf-8").strip() for key in found]
+        params["ssh_keys"] = [read_text(key).strip() for key in found]
     if user_data is not None:
-        params["user_data"] = user_data.read_text(encoding="utf-8")
+        params["user_data"] = read_text(user_data)
     asked = {
         "JobID": name,
         "EngineSpec": {"type": "vm", "params": params},

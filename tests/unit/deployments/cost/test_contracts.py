@@ -320,3 +320,20 @@ def test_no_changed_member_of_a_copy_passes(lab):
         assert paper.wire() == document
 
     check()
+
+
+def test_the_parties_may_have_the_name_that_the_original_gives_them(node, lab):
+    asked = {
+        "contract_participants": {"provider": {"uri": lab.did}, "requestor": {"uri": ""}},
+        "resource_configuration": {"cpu": {"cores": 2, "clock_speed": 0}},
+        "duration": {"end_date": timezone.now() + timedelta(days=30)},
+        "payment_details": BY_TIME | {"pricing_currency": "EUR"},
+    }
+    made = contract_create(Call(node.identity, node, timezone.now()), ContractRequest.model_validate(asked))
+    terms = Contract.objects.get(pk=made.contract_did).paper.terms
+    assert (terms.participants.provider, terms.resource_configuration.cpu.model_dump()) == (
+        lab.did,
+        {"cores": 2},
+    )
+    fast = {"cpu": {"cores": 2, "clock_speed": 3e9}}
+    assert refused(lambda: create(node, resource_configuration=fast)).code == "contract_unsupported"
