@@ -24,8 +24,9 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
 from deployments.services.timeline import page_of
+from node.notice.rules.causes import cause_of
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, notify
+from node.notice.services import mended, mended_except, notify
 from node.pages.rules.formats import span
 
 AT_ONCE: Final = 500
@@ -68,16 +69,17 @@ def line_tell(key: int) -> None:
 
 
 def _of_run(line: DeploymentEvent) -> Told | None:
-    """Judge a line of a scheduled run. The runs that fail in a row are one notice."""
+    """Judge a line of a scheduled run. The runs that fail in a row for one cause are one notice."""
     run = line.deployment
     if line.news != News.END:
         return None
     if run.outcome == Outcome.COMPLETED:
-        mended(Kind.FAILED, key=run.series)
+        mended_except(Kind.FAILED, keys=(), prefix=f"{run.series}:")
     if run.outcome != Outcome.FAILED:
         return None
-    text = f"{_why_failed(run)} Further failures of its schedule send nothing until a run has completed."
-    return Told(Kind.FAILED, run.series, "has failed", text)
+    why = _why_failed(run)
+    text = f"{why} Further runs that fail in this way send nothing until one has completed."
+    return Told(Kind.FAILED, f"{run.series}:{cause_of(why)}", "has failed", text)
 
 
 def _end(line: DeploymentEvent) -> Told | None:

@@ -1,28 +1,32 @@
-"""The checks before each run, and the notice about a run that they refuse."""
+"""The checks before each run, and the notices about a run that is refused or hangs."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import Machines
 from deployments.ensemble import Parsed
 from deployments.ensemble.document import ensemble_of
-from deployments.models import Schedule
+from deployments.models import Deployment, Schedule
 from deployments.price.services import limit_of, question_of
+from deployments.rules.outcomes import Outcome
 from deployments.run.rules import Command
 from deployments.run.services import machines_beside, one_off_given
 from deployments.schedule.messages import OneOff
-from deployments.schedule.rules import price_fault
+from deployments.schedule.rules import hangs, price_fault
+from deployments.schedule.selectors import running_of
 from deployments.selectors import deployment_get
 from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total
 from node.models import Node
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, notify
+from node.notice.services import mended_except, notify
 from node.pages.live import changed
+from node.pages.rules.formats import span
 
 NEW: Final = "/dms/node/deployment/new"
 RUN: Final = "/dms/node/deployment/run"
@@ -71,11 +75,11 @@ def demand_price(schedule: Schedule, total: Total, agreed: Total) -> None:
 
 
 def refusal_tell(schedule: Schedule, refusal: Refusal) -> None:
-    """Tell the owner once until a run has started again. The reason stays on the page: it may quote the ensemble."""
+    """Tell each cause once until a run has started again. The reason stays on the page: it may quote the ensemble."""
     notify(
         schedule.owner,
         Kind.FAILED,
-        key=_cause(schedule),
+        key=_refused(schedule) + refusal.code,
         title=f"{schedule.name} could not start on its schedule",
         text=f"The site refused it ({refusal.code.replace('_', ' ')}). The schedule's page has the reason.",
         path=f"/schedules/{schedule.pk}/",
@@ -84,11 +88,30 @@ def refusal_tell(schedule: Schedule, refusal: Refusal) -> None:
 
 def refusal_over(schedule: Schedule) -> None:
     """Note that a run has started, so that the next refusal is a new notice."""
-    mended(Kind.FAILED, key=_cause(schedule))
+    mended_except(Kind.FAILED, keys=(), prefix=_refused(schedule))
 
 
-def _cause(schedule: Schedule) -> str:
-    return f"refused:{schedule.series}"
+def _refused(schedule: Schedule) -> str:
+    return f"refused:{schedule.series}:"
+
+
+def hung_tell(schedule: Schedule, now: datetime) -> None:
+    """Tell the owner once of a run that makes its schedule skip a time, unless its runs often take so long."""
+    run = running_of(schedule).order_by("created_at").first()
+    if run is None:
+        return
+    completed = Deployment.objects.filter(series=schedule.series, outcome=Outcome.COMPLETED)
+    earlier = [end - begin for begin, end in completed.values_list("created_at", "completed_at") if end]
+    if hangs(now - run.created_at, earlier):
+        took = span((now - run.created_at).total_seconds())
+        notify(
+            schedule.owner,
+            Kind.FAILED,
+            key=f"hung:{run.pk}",
+            title=f"{schedule.name} skips its times",
+            text=f"A run has not ended after {took}, and no other starts before it has. `max_runtime` would end it.",
+            path=f"/schedules/{schedule.pk}/",
+        )
 
 
 def schedule_announce(schedule: Schedule) -> None:

@@ -115,6 +115,11 @@ def _missed(recurrence: Recurrence, first: datetime, wanted: Sequence[datetime],
     return [Due(first, RunState.MISSED, f"the site was down, or its clock jumped, at {times}")]
 
 
+def hangs(lasted: timedelta, earlier: Iterable[timedelta]) -> bool:
+    """Say whether a run has lasted for a minute, and twice as long as any completed one before it."""
+    return lasted > max([timedelta(minutes=1), *(2 * one for one in earlier)])
+
+
 def price_fault(total: Total, limit: Money | None, agreed_limit: str, agreed: Total) -> str:
     """Return why a run is too dear; empty if it is not. An agreement holds until the limit changes."""
     if limit is None or not total.above(limit) or (agreed_limit == str(limit) and not total.exceeds(agreed)):

@@ -49,6 +49,8 @@ def runs_note(key: str, now: datetime) -> None:
             # After the clock was corrected, times come again that have had their run.
             had = set(schedule.runs.filter(asked_by="").values_list("due_at", flat=True))
             runs_add(schedule, [due for due in found if due.at not in had])
+            if any(due.state is RunState.SKIPPED for due in found):
+                checks.hung_tell(schedule, now)
         elif schedule.reckoned_at > now + rules.CORRECTION:
             # These times are still to come, and will get their runs then.
             schedule.runs.filter(due_at__gt=now).exclude(state=RunState.STARTED).delete()

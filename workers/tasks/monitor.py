@@ -17,6 +17,7 @@ from capabilities.token.services import warn
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
 from deployments.nodes.services.loss import note_lost_nodes
+from deployments.notice.health import unhealthy_tell
 from deployments.notice.limits import quotas_tell, times_tell
 from deployments.notice.lines import line_tell, lines_due
 from deployments.remote.selectors import sites_with_lost_parts
@@ -116,6 +117,7 @@ def troubles() -> None:
     alarms.nodes_tell(now)
     alarms.firewalls_tell()
     alarms.sites_tell(now, with_lost_work=sites_with_lost_parts())
+    unhealthy_tell(now)
     times_tell(now)
     quotas_tell(now)
 

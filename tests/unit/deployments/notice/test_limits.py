@@ -9,6 +9,7 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
+from deployments.notice.health import unhealthy_tell
 from deployments.notice.limits import quotas_tell, times_tell
 from deployments.notice.rules import time_left_s
 from deployments.notice.watching import look_note
@@ -98,3 +99,23 @@ def test_the_members_of_a_team_are_told_but_not_the_one_who_shares(site: House) 
     team_set(running(site, one()), team, actor=site.person)
     assert Notice.objects.get().to == site.root
     assert all_said()[0].endswith("It is shared with the team lab/vision.")
+
+
+def test_a_service_that_stays_unhealthy_for_a_minute_is_told_once_each_time(site: House) -> None:
+    row, now = running(site, one("service")), timezone.now()
+    looks = [
+        (0, False),
+        (50, True),
+        (70, False),
+        (120, False),
+        (140, False),
+        (200, False),
+        (220, True),
+        (240, False),
+    ]
+    counts = []
+    for seconds, healthy in [*looks, (300, False)]:
+        row.allocations.update(health="healthy" if healthy else "unhealthy")
+        unhealthy_tell(now + timedelta(seconds=seconds))
+        counts.append(Notice.objects.filter(title="job stays unhealthy").count())
+    assert counts == [0, 0, 0, 0, 1, 1, 1, 1, 2]

@@ -15,6 +15,8 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.schedule import checks, runs
 from deployments.schedule import clock as sweep
+from deployments.schedule.rules import hangs
+from node.notice.models import Notice
 from tests.unit.deployments.schedule.conftest import BEGIN, Clock, nightly
 
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
@@ -198,3 +200,14 @@ def test_a_deleted_schedule_takes_its_ended_runs_along_and_frees_the_other(clock
     assert list(clock.scene.ask("list")["Deployments"]) == running != []
     assert Deployment.objects.filter(delete_wanted=False).count() == 1
     assert not (Schedule.objects.exists() or ScheduleRun.objects.exists())
+
+
+def test_a_run_that_makes_its_schedule_skip_is_told_once(clock: Clock) -> None:
+    clock.set()
+    for hour in range(4):
+        clock.at(ONE + hour * HOUR, work=False)
+    assert list(Notice.objects.values_list("title", flat=True)) == ["nightly skips its times"]
+
+
+def test_a_run_that_takes_as_long_as_earlier_ones_does_not_hang() -> None:
+    assert not hangs(3 * HOUR, [HOUR, 2 * HOUR]) and hangs(5 * HOUR, [HOUR, 2 * HOUR])

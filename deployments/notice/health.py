@@ -1,0 +1,46 @@
+"""Tells owners of a service that stays unhealthy. Its check does not end it, so no other notice would come."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.core.cache import cache
+
+from deployments.models import STOPPING, Allocation
+from deployments.rules.states import AllocationStatus, HealthState
+from deployments.services.timeline import page_of
+from node.notice.rules.kinds import Kind
+from node.notice.services import mended_except, notify
+
+PREFIX: Final = "unhealthy:"
+SEEN: Final = "unhealthy-since"
+STAYS: Final = timedelta(minutes=1)
+
+
+def unhealthy_tell(now: datetime) -> None:
+    """Tell of each allocation once, when all looks of a minute have found it unhealthy."""
+    rows = Allocation.objects.filter(
+        ~STOPPING,
+        status=AllocationStatus.RUNNING,
+        health=HealthState.UNHEALTHY,
+        current=True,
+        deployment__site="",
+        deployment__series="",
+    )
+    ill = list(rows.select_related("deployment", "owner").only("name", "deployment__name", "owner"))
+    # The report of another site does not say since when.
+    before = cache.get(SEEN, {})
+    since = {row.pk: before.get(row.pk, now.timestamp()) for row in ill}
+    if since != before:
+        cache.set(SEEN, since, timeout=None)
+    for row in (row for row in ill if since[row.pk] <= (now - STAYS).timestamp()):
+        notify(
+            row.owner,
+            Kind.FAILED,
+            key=PREFIX + row.pk,
+            title=f"{row.deployment.name} stays unhealthy",
+            text=f"{row.name} runs, but fails its health check. Nothing restarts it.",
+            path=page_of(row.deployment_id),
+        )
+    mended_except(Kind.FAILED, keys=(PREFIX + key for key in since), prefix=PREFIX)
