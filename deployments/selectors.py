@@ -16,6 +16,7 @@ from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
+from deployments.ensemble.copies import writer_warnings
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.standby import data_warnings
 from deployments.models import (
@@ -395,6 +396,7 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
     redundant = any(node.get("redundancy") for node in nodes.values())
     ensemble = readable(deployment.version_id)
     found = data_warnings(ensemble) if ensemble and redundant else []
+    found += writer_warnings(ensemble) if ensemble else []
     if ensemble and (names := {name for name, spec in ensemble.allocations.items() if feels_rights(spec)}):
         rows = (
             deployment.allocations.filter(rights=Rights.TIGHT)

@@ -27,6 +27,7 @@ from deployments.content.services import pulled
 from deployments.cost.services.budgets import demand_budget
 from deployments.cost.services.cover import demand_contracts, demand_room_under
 from deployments.ensemble import Parsed, Problem, parse, parse_document
+from deployments.ensemble.copies import writer_warnings
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.ensemble.standby import data_warnings
@@ -41,6 +42,7 @@ from deployments.rights.services import rights_on, tight_warnings
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
+from deployments.rules.names import name_checked
 from deployments.rules.names import name_of as name_of
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.confinement import refuse_forbidden
@@ -152,7 +154,7 @@ def deployment_submit(
     wait_s = queue_seconds(queue_s) if queue else None
     if queue:
         refuse_full(node, owner)
-    called = name_of(config, name)
+    called = name_of(config, name) if series else name_checked(name_of(config, name))
     if not replace_same:
         refuse_second_writer(owner, called, config)
     volumes = volumes_told(owner, config, called)
@@ -207,7 +209,7 @@ def deployment_submit(
 def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     """Return the warnings about an ensemble that has not been placed yet."""
     config = given.parsed.required()
-    found = list(given.parsed.doubts)
+    found = [*given.parsed.doubts, *writer_warnings(config)]
     if len(config.nodes) > 1 and _others_asked(owner, config) and not _all_connect():
         found.append(MAY_BE_APART)
     if any(map(feels_rights, config.allocations.values())):
@@ -266,7 +268,7 @@ def notices_record(
     deployment: Deployment, ensemble: Ensemble, added: Iterable[str], parsed: Parsed | None
 ) -> None:
     """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
-    for text in (*added, *(one.message for one in data_warnings(ensemble))):
+    for text in (*added, *(one.message for one in (*data_warnings(ensemble), *writer_warnings(ensemble)))):
         record(deployment, EventKind.NOTICE, text)
     for text in notices(parsed) if parsed else ():
         record(deployment, EventKind.NOTICE, text, in_vain=True)

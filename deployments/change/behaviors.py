@@ -13,14 +13,17 @@ from capabilities.rules.refusal import Refusal
 from deployments.change import messages, selectors
 from deployments.change.outlook import Outlook, demand_price_agreed, outlook_of, outlook_of_first, what_stays
 from deployments.change.rights import is_guest
+from deployments.change.rollback import Rollback, change_back, rollback_notes
 from deployments.change.scale import change_scaled
 from deployments.change.services import Change, change_apply, change_of, lock
 from deployments.consent.rules import Machines
 from deployments.consent.services import machines_set
 from deployments.content.services import Counts
 from deployments.engine.update.changes import update_cancel, update_promote
+from deployments.ensemble.copies import writer_warnings
+from deployments.ensemble.model import Ensemble
 from deployments.messages import DeploymentRequest
-from deployments.models import Deployment, Version
+from deployments.models import Deployment
 from deployments.rules import states
 from deployments.rules.names import name_of
 from deployments.secret.services import demand_secrets
@@ -29,8 +32,6 @@ from deployments.submit import Given, read_given
 from deployments.version.selectors import ensemble_in
 from deployments.volume.told import volumes_told
 from node.actors.registry import Call, behavior
-
-VOLUMES_STAY = "going back does not undo what was written to volumes"
 
 
 @behavior(
@@ -59,8 +60,10 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
 def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messages.UpdateResponse:
     """Make an earlier version the next one. What was written to volumes stays as it is."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    target = _target(deployment, request.to)
-    return applied(call, _back(call, deployment, target), request, f"back to version {target.number}")
+    change = change_back(
+        deployment, call.invoker, Rollback(request.to, request.keep_copies, request.skip_tasks)
+    )
+    return applied(call, change, request, f"back to version {change.restores}")
 
 
 @behavior(
@@ -84,16 +87,6 @@ def _forth(call: Call, deployment: Deployment, given: Given, *, pull: bool) -> C
         parsed=given.parsed,
         counts=counts,
     )
-
-
-def _back(call: Call, deployment: Deployment, target: Version) -> Change:
-    return change_of(
-        deployment, call.invoker, ensemble_in(target.pk), source=target.source, counts=Counts.EARLIER_IMAGE
-    )
-
-
-def _target(deployment: Deployment, number: int | None) -> Version:
-    return selectors.version_get(deployment, number) if number else selectors.version_before(deployment)
 
 
 def _choose(change: Change, machines: Machines | None) -> Change:
@@ -142,9 +135,11 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
         if request.replicas:
             scaled = change_scaled(deployment, call.invoker, request.replicas, spread=request.spread)
             return planned(_choose(scaled, request.machines))
-        target = _target(deployment, request.to)
-        plan = planned(_choose(_back(call, deployment, target), request.machines))
-        return plan.model_copy(update={"to": target.number, "notes": [*plan.notes, VOLUMES_STAY]})
+        back = change_back(
+            deployment, call.invoker, Rollback(request.to, request.keep_copies, request.skip_tasks)
+        )
+        plan = planned(_choose(back, request.machines))
+        return plan.model_copy(update={"to": back.restores, "notes": [*plan.notes, *rollback_notes(back)]})
     found = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
     given = read_given(request.ensemble, strict=request.strict)
     name = request.name or name_of(given.parsed.required())
@@ -154,20 +149,31 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
     machines = Machines.meant(request.machines, call.source)
     answer = _answer(name, outlook_of_first(call.invoker, call.node, given, name, machines))
     volumes = volumes_told(call.invoker, given.parsed.required(), name)
-    return answer.model_copy(update={"notes": [one.sentence for one in volumes]})
+    writers = _new_writers(Ensemble(), given.parsed.required())
+    notes = [*(one.sentence for one in volumes), *writers]
+    return answer.model_copy(update={"notes": notes, "second_writer": bool(writers)})
+
+
+def _new_writers(before: Ensemble, after: Ensemble) -> list[str]:
+    """Return a sentence for each service whose copies begin to write to one volume."""
+    known = writer_warnings(before)
+    return [f"{one.message}; {one.hint}" for one in writer_warnings(after) if one not in known]
 
 
 def planned(change: Change) -> messages.ChangePlanResponse:
     """Return the plan of a change."""
     deployment = change.deployment
     [base] = selectors.entries_of(selectors.listed(deployment.versions.filter(pk=deployment.version_id)))
-    notes = [*(one.sentence for one in change.volumes), *change.notices]
+    writers = _new_writers(ensemble_in(deployment.version_id), change.ensemble)
+    notes = [*(one.sentence for one in change.volumes), *change.notices, *writers]
     if deployment.status in states.TERMINAL:
         notes.append(f"{deployment.name} has ended, and starts again")
     elif change.difference and (course := selectors.course_of(deployment)):
         notes.append(f"this ends the update to version {course.version}, which is {course.state}")
     known = {"id": deployment.pk, "base": base, "stays": what_stays(change), "notes": notes}
-    return _answer(deployment.name, outlook_of(change)).model_copy(update=known)
+    return _answer(deployment.name, outlook_of(change)).model_copy(
+        update=known | {"second_writer": bool(writers)}
+    )
 
 
 def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:

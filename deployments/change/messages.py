@@ -21,6 +21,10 @@ STRICT_SAYS = "Refuse an ensemble that causes warnings."
 PRICE_SAYS = "The sum for an hour: amounts by currency, unpriced (how many parts have no price), words."
 REPLICAS_SAYS = "The number of copies, by the name of a service."
 SPREAD_SAYS = "Whether the copies of these services go to different machines. Default: as it is."
+KEEP_SAYS = (
+    "A rollback keeps the numbers of copies, and by default passes over versions that only changed those."
+)
+SKIP_SAYS = "A rollback runs no completed task again."
 Replicas = dict[str, Annotated[int, Field(ge=0, le=SERVICE_COPIES.most, strict=True)]]
 
 
@@ -66,6 +70,8 @@ class RollbackRequest(ChangeOptions):
     to: int | None = Field(
         None, alias="To", ge=1, le=NUMBER_MAX, description="Default: the last version that was up before."
     )
+    keep_copies: bool = Field(False, alias="KeepCopies", description=KEEP_SAYS)
+    skip_tasks: bool = Field(False, alias="SkipTasks", description=SKIP_SAYS)
 
 
 class ScaleRequest(ChangeOptions):
@@ -102,6 +108,8 @@ class ChangePlanRequest(Message):
     )
     ensemble: str | dict[str, Any] | None = Field(None, alias="Ensemble", description=ENSEMBLE_SAYS)
     to: int | None = Field(None, alias="To", ge=1, le=NUMBER_MAX, description="As for a rollback.")
+    keep_copies: bool = Field(False, alias="KeepCopies", description=KEEP_SAYS)
+    skip_tasks: bool = Field(False, alias="SkipTasks", description=SKIP_SAYS)
     replicas: Replicas | None = Field(None, alias="Replicas", min_length=1, description=REPLICAS_SAYS)
     spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
@@ -131,6 +139,11 @@ class ChangePlanResponse(Message):
     price_before: dict[str, Any] = Field(alias="PriceBefore", description=PRICE_SAYS)
     price_after: dict[str, Any] = Field(alias="PriceAfter", description=PRICE_SAYS)
     ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
+    second_writer: bool = Field(
+        False,
+        alias="SecondWriter",
+        description="Copies would begin to write to one volume; a note says which.",
+    )
     consent: list[dict[str, Any]] | None = Field(None, alias="Consent", description=CONSENT_SAYS)
 
 

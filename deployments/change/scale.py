@@ -11,13 +11,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
 from deployments.engine.update.changes import refuse_change
-from deployments.ensemble import parse
+from deployments.ensemble import Parsed, parse
 from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
 from deployments.ensemble.groups import groups_of, ranked
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.problems import suggest
 from deployments.ensemble.text.editing import Path, data_of, top_of, with_values
-from deployments.models import Deployment
+from deployments.models import Deployment, Version
 from deployments.rules.states import UpdateState
 from deployments.version.selectors import ensemble_in
 
@@ -28,22 +28,29 @@ def change_scaled(
     """Return the change that gives services so many copies. `spread` None leaves that as each service has it."""
     refuse_change(deployment)
     _refuse_paused(deployment)
-    parsed, running = parse(deployment.source), ensemble_in(deployment.version_id)
-    if (written := parsed.written) is None:
+    text, parsed, ensemble = scaled(deployment, deployment.version, replicas, spread=spread)
+    change = change_of(deployment, author, ensemble, source=text, counts=Counts.NOTHING)
+    apart = [one.message for one in parsed.warnings if one.path.endswith(".spread")]
+    return replace(change, notices=[*change.notices, *apart])
+
+
+def scaled(
+    deployment: Deployment, version: Version, replicas: Mapping[str, int], *, spread: bool | None = None
+) -> tuple[str, Parsed, Ensemble]:
+    """Return a version with other numbers of copies: its text, that parsed, and the ensemble that would run."""
+    running = ensemble_in(version.pk)
+    if (written := parse(version.source).written) is None:
         raise _by_hand(deployment)
-    root, _ = top_of(data_of(deployment.source))
+    root, _ = top_of(data_of(version.source))
     values: dict[Path, int | bool] = {}
     for name, count in replicas.items():
         spec = _service(deployment, written, name)
         for member, value in (("replicas", count), ("spread", spread)):
             if value not in (None, getattr(spec, member)):
                 values[(*root, "allocations", spec.name, member)] = value
-    text = with_values(deployment.source, values)
+    text = with_values(version.source, values)
     parsed = parse(text)
-    ensemble = _as_it_runs(names_adopted(parsed.required(), running), running)
-    change = change_of(deployment, author, ensemble, source=text, counts=Counts.NOTHING)
-    apart = [one.message for one in parsed.warnings if one.path.endswith(".spread")]
-    return replace(change, notices=[*change.notices, *apart])
+    return text, parsed, _as_it_runs(names_adopted(parsed.required(), running), running)
 
 
 def _refuse_paused(deployment: Deployment) -> None:

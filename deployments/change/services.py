@@ -42,7 +42,7 @@ from node.machine.rules.succession import excess
 class Change:
     """An ensemble that has been checked as the next version of a deployment, and how it differs from the wanted one.
 
-    `volumes` are those that it mounts anew.
+    `volumes` are those that it mounts anew. `restores` is the number of the version that a rollback brings back.
     """
 
     deployment: Deployment
@@ -53,6 +53,7 @@ class Change:
     volumes: list[Told]
     notices: list[str]
     parsed: Parsed | None
+    restores: int | None = None
 
 
 def change_of(
@@ -139,7 +140,9 @@ def change_apply(
             predecessors=replaced_by(deployment),
             running_time_s=ensemble.max_runtime_s or None,
         )
-        version = version_next(deployment, ensemble, source=change.source, author=author.did, note=note)
+        version = version_next(
+            deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores
+        )
         told = [] if deployment.status in states.TERMINAL else change.volumes  # a start tells them itself
         change_to(deployment, version, name=author.name, now=now, canary=canary, deadline_s=deadline_s)
         notices_record(

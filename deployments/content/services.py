@@ -185,7 +185,9 @@ class Revision:
         in_place = {key: getattr(spec, key) for key in IN_PLACE}
         if set(spec.depends_on) == set(old.depends_on):
             del in_place["depends_on"]
-        return Compared(_with_login(replace(old, **in_place), spec), same=True)
+        shared = {one.mount_destination for one in spec.volumes if one.shared}
+        volumes = tuple(replace(one, shared=one.mount_destination in shared) for one in old.volumes)
+        return Compared(_with_login(replace(old, volumes=volumes, **in_place), spec), same=True)
 
     def _ran_another(self, spec: AllocationSpec, old: AllocationSpec, images: Sequence[Ran]) -> bool:
         if spec.revision == old.revision or not images:

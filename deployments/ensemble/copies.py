@@ -7,6 +7,7 @@ and ports. A copy may also have the name of its service, so that a service which
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import count, islice
@@ -15,15 +16,21 @@ from typing import Final
 from deployments.ensemble.groups import ranked
 from deployments.ensemble.model import (
     SHARED_NETWORK,
+    START_FIRST,
     AllocationSpec,
+    AllocationType,
     Ensemble,
     NodeSpec,
     PortSpec,
     SupervisorSpec,
 )
 from deployments.ensemble.names import numbered, unnumbered
+from deployments.ensemble.problems import Problem, join
 
 ALIASES: Final = "network_aliases"
+SHARE_OR_SPREAD: Final = (
+    "if they get along with that, write `shared: true` for the volume; or spread them over machines"
+)
 _NUMBER: Final = re.compile(r"-([0-9]+)$")
 
 # The allocations that take the place of each allocation. One that is not listed stays.
@@ -88,6 +95,37 @@ def nodes_apart(ensemble: Ensemble) -> list[list[str]]:
             found.setdefault(ensemble.allocations[name].service, {})[node.name] = None
     sets = [*found.values(), ensemble.nodes if ensemble.spread_evenly else {}]
     return [list(nodes) for nodes in sets if len(nodes) > 1]
+
+
+def writer_warnings(ensemble: Ensemble) -> list[Problem]:
+    """Return a warning for each service and volume with several writers on one machine, unless the file allows them."""
+    writers = Counter(
+        (node.name, spec.service, volume)
+        for node in ensemble.nodes.values()
+        for spec in (ensemble.allocations[name] for name in node.allocations)
+        for volume in _written_alone(spec)
+    )
+    return [
+        Problem(
+            join(join("allocations", service), "replicas"),
+            0,
+            0,
+            f"the copies of {service} write to the volume {volume} together, which destroys a database",
+            SHARE_OR_SPREAD,
+        )
+        for service, volume in sorted({key[1:] for key, copies in writers.items() if copies > 1})
+    ]
+
+
+def _written_alone(spec: AllocationSpec) -> set[str]:
+    """Return the volumes that a service expects to have for itself. Tasks and groups are made to work together."""
+    if (
+        spec.type != AllocationType.SERVICE
+        or spec.group
+        or (spec.update and spec.update.order == START_FIRST)
+    ):
+        return set()
+    return {one.src or one.name for one in spec.volumes if not (one.read_only or one.shared)}
 
 
 def copy_named(spec: AllocationSpec, name: str) -> AllocationSpec:

@@ -196,6 +196,7 @@ class VolumeSpec:
     subpath: str = ""
     nocopy: bool = False
     stands_for: str = ""
+    shared: bool = False  # the copies of its service may write to it together
 
     @property
     def folder(self) -> str:

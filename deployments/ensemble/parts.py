@@ -30,6 +30,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
     between ensemble nodes, for which the orchestrator waits, and `backup`, which the orchestrator carries out.
+    Earlier releases do not know `shared`, which only silences a warning.
     """
     nodes = {
         name: replace(
@@ -44,7 +45,9 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     }
     kept = {item for spec in nodes.values() for item in spec.allocations}
     allocations = {
-        name: replace(spec, backup=None) for name, spec in ensemble.allocations.items() if name in kept
+        name: replace(spec, backup=None, volumes=tuple(replace(one, shared=False) for one in spec.volumes))
+        for name, spec in ensemble.allocations.items()
+        if name in kept
     }
     for name, others in far_dependencies(ensemble).items():
         if name in kept:

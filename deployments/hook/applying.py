@@ -21,13 +21,14 @@ from capabilities.services import audit
 from deployments.change.outlook import demand_price_agreed
 from deployments.change.selectors import UPDATE
 from deployments.change.services import change_apply, lock
-from deployments.hook.fresh import change_fresh
+from deployments.hook.fresh import change_fresh, rolled_back
 from deployments.hook.selectors import HELD, void_of
 from deployments.models import Hook, HookCall
 from deployments.rules import states
 from deployments.services.timeline import announce, page_of
+from node.notice.rules.causes import cause_of
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, notify
+from node.notice.services import mended_except, notify
 from node.workers.stopping import Interrupted
 
 State = HookCall.State
@@ -78,6 +79,14 @@ def _applied(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
     if void := void_of(hook, timezone.now()):
         raise void
     change, commits = change_fresh(hook)
+    if number := rolled_back(change):
+        _settle(
+            hook,
+            calls,
+            State.IGNORED,
+            f"it would bring back what version {number} had, which was rolled back",
+        )
+        return True
     demand_price_agreed(change, agreed=False)
     with transaction.atomic():
         deployment = lock(hook.deployment)
@@ -95,7 +104,7 @@ def _applied(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
             reason = "; ".join(filter(None, (found, "it starts again" if ended else "")))
             _settle(hook, calls, State.APPLIED, reason, version.number if version else None)
             _audit(hook, newest, AuditEntry.Outcome.ALLOWED)
-        mended(Kind.FAILED, key=f"hook:{hook.pk}")
+        mended_except(Kind.FAILED, keys=(), prefix=f"hook:{hook.pk}:")
     return True
 
 
@@ -118,14 +127,14 @@ def _settle(
 
 @transaction.atomic
 def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: str) -> None:
-    """Settle calls as failed, and tell the maker once until a call works again. The sender was told of success."""
+    """Settle calls as failed, and tell the maker each cause once until a call works. The sender was told of success."""
     _settle(hook, calls, State.FAILED, reason)
     _audit(hook, newest, AuditEntry.Outcome.REFUSED, reason)
     deployment = hook.deployment
     notify(
         deployment.owner if void_of(hook, timezone.now()) else hook.maker,
         Kind.FAILED,
-        key=f"hook:{hook.pk}",
+        key=f"hook:{hook.pk}:{cause_of(reason)}",
         title=f"The hook of {deployment.name} could not apply it",
         text="The deployment stays as it was. The hook's calls have the reason.",
         path=f"{page_of(deployment.pk)}settings/",

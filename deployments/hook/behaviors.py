@@ -25,6 +25,13 @@ class HookSetRequest(DeploymentRequest):
         alias="Pull",
         description="Ask registries whether tags have moved. A new hook does, and a renewed one stays as it is.",
     )
+    workflow: str | None = Field(
+        None,
+        alias="Workflow",
+        max_length=100,
+        pattern=r"^[^\x00-\x1f\x7f]*$",
+        description="The name or file of the only workflow whose success counts; empty: all do, and pushes.",
+    )
 
 
 class HookCallEntry(Message):
@@ -44,6 +51,7 @@ class HookEntry(Message):
 
     maker: str = Field(alias="Maker", description="The person with whose rights it acts.")
     pull: bool = Field(alias="Pull")
+    workflow: str = Field("", alias="Workflow", description="The only workflow that counts, if it names one.")
     created_at: str = Field(alias="CreatedAt")
     expires_at: str | None = Field(None, alias="ExpiresAt")
     void: str = Field(alias="Void", description="Why it does not count now; empty if it does.")
@@ -94,7 +102,9 @@ def deployment_hook_info(call: Call, request: DeploymentRequest) -> HookInfo:
 
 def _set(call: Call, request: HookSetRequest, *, renew: bool) -> HookAddress:
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    secret = hook_set(deployment, by=call.invoker, pull=request.pull, renew=renew, now=call.now)
+    secret = hook_set(
+        deployment, by=call.invoker, pull=request.pull, workflow=request.workflow, renew=renew, now=call.now
+    )
     info = dict(hook_info(deployment, call.now))
     return HookAddress(**info, path=f"/hooks/{secret}", site=site_address().rstrip("/"))
 
@@ -115,6 +125,7 @@ def _entry(hook: Hook, now: datetime, calls: int) -> HookEntry:
     return HookEntry(
         maker=str(hook.maker),
         pull=hook.pull,
+        workflow=hook.workflow,
         created_at=hook.created_at.isoformat(),
         expires_at=hook.expires_at.isoformat() if hook.expires_at else None,
         void=void.detail if void else "",

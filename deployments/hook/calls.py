@@ -44,7 +44,7 @@ def call_take(hook: Hook, event: Event, *, remote_addr: str, now: datetime) -> H
     if void is not None:
         call.state, call.reason = State.FAILED, void.detail
     elif why := _repeated(hook, event) or event.ignored(
-        {one.ref for one in origins_of(hook.deployment).values()}
+        {one.ref for one in origins_of(hook.deployment).values()}, hook.workflow
     ):
         call.state, call.reason = State.IGNORED, why
     else:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from django.db.models import Q
+
 from capabilities.rules.refusal import Refusal
 from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
-from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
-from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES, bundles_of
+from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.files.services import fetch
 from deployments.formats.repository import Repository
 from deployments.hook.selectors import origins_of, renewal
@@ -36,6 +38,25 @@ def change_fresh(hook: Hook) -> tuple[Change, list[str]]:
         deployment, hook.maker, replace(wanted, allocations=specs), source=source, counts=counts
     )
     return change, list(dict.fromkeys(one.commit for one in fetched.values()))
+
+
+def rolled_back(change: Change) -> int | None:
+    """Return a version that somebody has rolled back, if the change would bring its files or images again."""
+    deployment = change.deployment
+    versions = deployment.versions.order_by("-number")
+    new = _contents(change.ensemble) - _contents(ensemble_in(deployment.version_id))
+    left = Q(pk__in=[])
+    for number, restored in versions.exclude(restores=None).values_list("number", "restores") if new else ():
+        left |= Q(number__gt=restored, number__lt=number)
+    rows = versions.filter(left).values_list("pk", "number")
+    return next((number for key, number in rows if not new.isdisjoint(_contents(ensemble_in(key)))), None)
+
+
+def _contents(ensemble: Ensemble) -> set[str]:
+    """Return the digests of an ensemble's folders, and of the images that it names by theirs."""
+    listed = [spec.execution.params for spec in ensemble.allocations.values()]
+    pins = {str(params.get("image") or "").partition("@")[2] for params in listed} - {""}
+    return pins.union(*map(bundles_of, listed))
 
 
 def _fetched(hook: Hook, origin: Repository) -> Fetched:

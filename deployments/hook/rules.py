@@ -20,7 +20,8 @@ SHOWN_MAX: Final = 64
 class Event:
     """The cause of a request. `ref` is the branch or tag that it concerns, and `default` the repository's own.
 
-    `idle` says why it can bring nothing new. `delivery` is the sender's id, which a repeat keeps.
+    `idle` says why it can bring nothing new. `delivery` is the sender's id, which a repeat keeps. `workflow` has the
+    name and the file of a workflow that has run.
     """
 
     sender: str = ""
@@ -29,6 +30,7 @@ class Event:
     default: str = ""
     idle: str = ""
     delivery: str = ""
+    workflow: tuple[str, ...] = ()
 
     @property
     def words(self) -> str:
@@ -36,13 +38,18 @@ class Event:
         what = f"{self.kind} of {_short(self.ref)}" if self.ref else self.kind
         return f"{self.sender}: {what}" if self.sender else "a plain request"
 
-    def ignored(self, followed: Collection[str]) -> str:
+    def ignored(self, followed: Collection[str], workflow: str = "") -> str:
         """Say why it changes nothing; empty if it may. `followed` has the refs of the deployment's repositories.
 
-        An empty ref stands for the default branch, which a deployment without repositories follows, too.
+        An empty ref stands for the default branch, which a deployment without repositories follows, too. If the
+        hook names a `workflow`, no other counts, and no push: it comes before the workflow has run.
         """
-        if self.idle or not self.ref:
+        if self.idle:
             return self.idle
+        if workflow and (self.ref or self.workflow) and workflow not in self.workflow:
+            return f"the hook waits for the workflow {workflow}"
+        if not self.ref:
+            return ""
         wanted = {one or self.default for one in followed or [""]}
         # A sender that does not name its default branch may mean it, and a needless look does no harm.
         if "" in wanted or any(self.ref in (one, HEADS + one, TAGS + one) for one in wanted):
@@ -57,7 +64,7 @@ def event_of(headers: Mapping[str, str], body: bytes) -> Event:
     elif kind := headers.get("x-gitlab-event"):
         event, delivery = _of_gitlab(kind, _document(body)), headers.get("idempotency-key")
     else:
-        event, delivery = Event(), headers.get("idempotency-key")
+        event, delivery = _of_registry(_document(body)), headers.get("idempotency-key")
     return replace(event, kind=_shown(event.kind), delivery=_shown(delivery or ""))
 
 
@@ -69,10 +76,22 @@ def _of_github(kind: str, document: object) -> Event:
         case "push":
             return _pushed(event, document)
         case "workflow_run":
-            event = replace(event, ref=_at(document, "workflow_run", "head_branch"))
-            return _finished(event, _at(document, "workflow_run", "conclusion"))
+            ref, name, path, end = (
+                _at(document, kind, key) for key in ("head_branch", "name", "path", "conclusion")
+            )
+            # Gitea writes the file as `build.yml@refs/heads/main`.
+            file = path.partition("@")[0].rpartition("/")[2]
+            return _finished(replace(event, ref=ref, workflow=(name, file)), end)
+        case "action_run_success":
+            ref, file = (_at(document, "run", key) for key in ("prettyref", "workflow_id"))
+            default = _at(document, "run", "repository", "default_branch")
+            return Event("Forgejo", kind, ref=ref, default=default, workflow=(file,))
         case "package" | "registry_package":
-            return event
+            return (
+                replace(event, idle="the package is deleted")
+                if _at(document, "action") == "deleted"
+                else event
+            )
     return replace(event, idle="only pushes, workflow runs and packages count")
 
 
@@ -83,9 +102,30 @@ def _of_gitlab(kind: str, document: object) -> Event:
         case "push" | "tag push":
             return _pushed(event, document)
         case "pipeline":
-            event = replace(event, ref=_at(document, "object_attributes", "ref"))
-            return _finished(event, _at(document, "object_attributes", "status"))
+            ref, name, status = (_at(document, "object_attributes", key) for key in ("ref", "name", "status"))
+            return _finished(replace(event, ref=ref, workflow=(name,)), status)
     return replace(event, idle="only pushes and pipelines count")
+
+
+def _of_registry(document: object) -> Event:
+    """Return the event of a registry's report, or that of a plain request.
+
+    A registry also reports each pull, and the site pulls for each call. One push is a report for each of its layers.
+    """
+    match document:
+        case {"events": [{"action": str(), "target": dict()}, *_] as events}:
+            tagged = any(_at(one, "action") == "push" and _at(one, "target", "tag") for one in events)
+        case {"action": str(action), "target": {"repository": str()}}:  # Azure's
+            tagged = action == "push"
+        case {"type": str(kind), "event_data": dict()}:  # Harbor
+            tagged = kind == "PUSH_ARTIFACT"
+        case _:
+            return Event()
+    return (
+        Event("a registry", "push")
+        if tagged
+        else Event("a registry", "report", idle="only the push of a tag counts")
+    )
 
 
 def _pushed(event: Event, document: object) -> Event:

@@ -21,7 +21,15 @@ from deployments.services.timeline import announce, record
 from deployments.sharing.checks import capability_refused
 
 
-def hook_set(deployment: Deployment, *, by: Identity, pull: bool | None, renew: bool, now: datetime) -> str:
+def hook_set(
+    deployment: Deployment,
+    *,
+    by: Identity,
+    pull: bool | None,
+    workflow: str | None = None,
+    renew: bool,
+    now: datetime,
+) -> str:
     """Give a deployment a hook that acts for `by`, and return its secret, which is not stored.
 
     With `renew`, the deployment must have a hook, whose calls stay; without it, it must have none.
@@ -39,6 +47,7 @@ def hook_set(deployment: Deployment, *, by: Identity, pull: bool | None, renew: 
         hook = hook or Hook(deployment=deployment)
         hook.maker, hook.digest, hook.repositories = by, secret_digest(secret), repositories
         hook.pull = hook.pull if pull is None else pull
+        hook.workflow = hook.workflow if workflow is None else workflow.strip()
         hook.created_at, hook.expires_at = now, scope.until if scope else None
         hook.save()
         _tell(deployment, by, "renewed the hook" if renew else "created a hook")

@@ -26,6 +26,9 @@ class Version(models.Model):
     follows = models.PositiveIntegerField(
         null=True, blank=True, help_text="The number of the last version that had been up when it was made."
     )
+    restores = models.PositiveIntegerField(
+        null=True, blank=True, help_text="For a rollback: the number of the version that it brings back."
+    )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     source = models.TextField(blank=True, help_text="The YAML as submitted.")
@@ -101,6 +104,12 @@ class Hook(Recorded):
     )
     digest = models.CharField(max_length=64, unique=True, editable=False, help_text="That of the secret.")
     pull = models.BooleanField(default=True, help_text="It asks registries whether tags have moved.")
+    workflow = models.CharField(
+        max_length=100,
+        blank=True,
+        db_default="",
+        help_text="The only workflow that counts; empty: all, and pushes.",
+    )
     repositories = models.JSONField(
         default=list, blank=True, help_text="The addresses for which it may use its maker's logins."
     )

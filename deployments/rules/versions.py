@@ -135,7 +135,9 @@ def content_of(spec: AllocationSpec) -> dict[str, Any]:
         params[FILES] = sorted(undated, key=lambda file: str(file["path"]))
     volumes = sorted(spec.volumes, key=lambda volume: volume.mount_destination)
     plain = replace(
-        spec, revision="", volumes=tuple(replace(volume, formerly=(), stands_for="") for volume in volumes)
+        spec,
+        revision="",
+        volumes=tuple(replace(volume, formerly=(), stands_for="", shared=False) for volume in volumes),
     )
     document = allocation_document(plain.with_params(params))
     return {key: value for key, value in document.items() if key not in IN_PLACE}

@@ -26,6 +26,7 @@ def version_create(
     author: str,
     note: str = "",
     follows: int | None = None,
+    restores: int | None = None,
 ) -> Version:
     """Store a version. The first one comes before its deployment, in the same transaction."""
     return Version.objects.create(
@@ -36,6 +37,7 @@ def version_create(
         author=author,
         note=note,
         follows=follows,
+        restores=restores,
     )
 
 
@@ -45,7 +47,13 @@ def next_number(deployment: Deployment) -> int:
 
 
 def version_next(
-    deployment: Deployment, ensemble: Ensemble, *, source: str, author: str, note: str = ""
+    deployment: Deployment,
+    ensemble: Ensemble,
+    *,
+    source: str,
+    author: str,
+    note: str = "",
+    restores: int | None = None,
 ) -> Version:
     """Store the next version of a locked deployment, before the engine is told to want it."""
     wanted = deployment.version
@@ -55,7 +63,14 @@ def version_next(
         follows = wanted.number if has_run(deployment) else None
     number = next_number(deployment)
     return version_create(
-        deployment.pk, number, ensemble, source=source, author=author, note=note, follows=follows
+        deployment.pk,
+        number,
+        ensemble,
+        source=source,
+        author=author,
+        note=note,
+        follows=follows,
+        restores=restores,
     )
 
 

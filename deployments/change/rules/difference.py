@@ -140,7 +140,8 @@ def _own(ensemble: Ensemble, wanted: Wanted) -> dict[str, Any]:
     spec, node = wanted.spec, ensemble.nodes[wanted.node]
     document = allocation_document(spec)
     del document["execution"]
-    document.pop("revision", None)
+    for inner in ("revision", "copy_of"):
+        document.pop(inner, None)
     ports = [
         f"{written(port.address, port.public)}:{port.private}/{port.protocol}"
         for port in node.ports_by_allocation.get(spec.name, ())

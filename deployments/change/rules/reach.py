@@ -59,7 +59,7 @@ def _things(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
     inside = replace(spec, execution=replace(spec.execution, params={**params, LOGIN: None}))
     yield from (Thing(Kind.SECRET, name) for name in secrets_of(inside))
     for volume in spec.volumes:
-        remote = asdict(replace(volume, mount_destination="", read_only=False, formerly=()))
+        remote = asdict(replace(volume, mount_destination="", read_only=False, formerly=(), shared=False))
         use = "" if volume.type == "local" else json.dumps(remote)
         yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}r")
         if not volume.read_only:

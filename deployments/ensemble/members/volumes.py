@@ -34,6 +34,7 @@ MEMBERS: fragments.Schema = {
     "create": {"type": "boolean", "description": "local: make the folder of the host if it does not exist"},
     "subpath": fragments.text("docker: the folder inside the named volume that appears; default: all of it"),
     "nocopy": {"type": "boolean", "description": "docker: a new volume does not get the image's files"},
+    "shared": {"type": "boolean", "description": "the copies of the service may write to it together"},
     "stands_for": fragments.text("docker: the relative folder of a compose file that the volume replaces"),
 }
 SCHEMA = fragments.members(MEMBERS, "a folder that outlives the allocation")
@@ -164,6 +165,7 @@ def _volume(volume: Fields) -> VolumeSpec:
         subpath=subpath,
         nocopy=bool(volume.boolean("nocopy")),
         stands_for=volume.text("stands_for"),
+        shared=bool(volume.boolean("shared")),
     )
 
 

@@ -27,7 +27,7 @@ def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
             invoke(request, f"{HOOK}/remove", {"ID": pk})
             messages.info(request, "The hook is removed.")
         else:
-            asked = {"ID": pk, "Pull": "pull" in request.POST}
+            asked = {"ID": pk, "Pull": "pull" in request.POST, "Workflow": request.POST.get("workflow")}
             made = invoke(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", asked)
             return show_settings(head, request.build_absolute_uri(made["Site"] + made["Path"]))
     return redirect("deployment-settings", pk=pk)

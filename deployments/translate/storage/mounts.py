@@ -17,7 +17,7 @@ from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
 from deployments.translate import members
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import OWN, Notes, Part
 from deployments.translate.project.merge import target_of
 from deployments.translate.storage.engine_socket import note_socket
 from deployments.translate.storage.files import Carried
@@ -45,6 +45,7 @@ class Sources:
     marks: dict[str, Mark] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
     external: list[str] = field(default_factory=list)
+    shared: set[str] = field(default_factory=set)
     written: Written = field(default_factory=Written)
     machines: dict[str, str] = field(default_factory=dict)  # by the path of each service
     _given: dict[str, str] = field(default_factory=dict)
@@ -123,6 +124,10 @@ class Sources:
                 )
             else:
                 one.lost("driver_opts", "a local volume without options stands for it")
+        if own := one.part(OWN):
+            if own.true("shared"):
+                self.shared.add(self.declared[name])
+            own.rest(known=frozenset({"shared"}))
         one.rest(known=members.VOLUME)
 
 
@@ -242,6 +247,8 @@ def read_mounts(
     for volume in volumes:
         if formerly := sources.formerly.get(volume["src"]):
             volume["formerly"] = formerly
+        if volume["src"] in sources.shared:
+            volume["shared"] = True
     files = list({file["path"]: file for file in relative.files}.values())
     return volumes, {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
 

@@ -16,7 +16,7 @@ from node.capability.rules.money import ABOVE_LIMIT, Money, Unclear
 
 PRICE = "/dms/node/deployment/price"
 
-agreed = click.option("--yes", is_flag=True, help="Deploy whatever it costs, without a question.")
+agreed = click.option("--yes", is_flag=True, help="Deploy without a question, whatever it costs.")
 
 
 @verb(

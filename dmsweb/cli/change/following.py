@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import GOING_BACK, UPDATE_ENDED, Status, UpdateState
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.differences import plan_lines
-from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import next_step
@@ -84,6 +84,8 @@ def tell_plan(session: Session, plan: Mapping[str, Any], how: How) -> None:
     """Print the plan of a change. It is the result of a dry run, which ends here."""
     if not how.dry_run:
         session.output.log("\n".join(plan_lines(plan)))
+        if plan.get("SecondWriter") and not how.yes:
+            confirm("Let the copies write to one volume?", code="second_writer")
         return
     session.show(plan, lambda out: out.line("\n".join(plan_lines(plan))))
     session.exit(0 if plan["Fits"] else EXIT_FAILED)

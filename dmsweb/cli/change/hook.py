@@ -20,27 +20,37 @@ hook = verbs("hook", help="Apply a deployment again when GitHub, GitLab or curl 
 pull_option = click.option(
     "--pull/--no-pull", default=None, help="Ask registries whether tags have moved; a new hook does."
 )
+workflow_option = click.option(
+    "--workflow",
+    metavar="NAME",
+    help="Only the success of this workflow counts, and no push; '' undoes that.",
+)
 
 
 @verb("new", help="Print the address of a new hook, which acts with your rights.", group=hook)
 @deployment_argument
 @pull_option
-def new(session: Session, deployment: str, pull: bool | None) -> None:
+@workflow_option
+def new(session: Session, deployment: str, pull: bool | None, workflow: str | None) -> None:
     """Invoke /dms/node/deployment/update/hook/new."""
-    _set(session, "new", deployment, pull)
+    _set(session, "new", deployment, pull, workflow)
 
 
 @verb("renew", help="Print a new address for the hook. The old one stops working.", group=hook)
 @deployment_argument
 @pull_option
-def renew(session: Session, deployment: str, pull: bool | None) -> None:
+@workflow_option
+def renew(session: Session, deployment: str, pull: bool | None, workflow: str | None) -> None:
     """Invoke /dms/node/deployment/update/hook/renew."""
-    _set(session, "renew", deployment, pull)
+    _set(session, "renew", deployment, pull, workflow)
 
 
-def _set(session: Session, how: str, deployment: str, pull: bool | None) -> None:
+def _set(session: Session, how: str, deployment: str, pull: bool | None, workflow: str | None) -> None:
     """Print only the address to stdout, so that a script can take it."""
-    answer = session.call(f"{HOOK}/{how}", {"ID": meant(session, deployment), "Pull": pull})
+    asked = {"ID": meant(session, deployment), "Pull": pull} | (
+        {} if workflow is None else {"Workflow": workflow}
+    )
+    answer = session.call(f"{HOOK}/{how}", asked)
     address = (answer["Site"] or session.client.url.rstrip("/")) + answer["Path"]
 
     def people(out: Output) -> None:
@@ -86,6 +96,8 @@ def _facts(answer: Mapping[str, Any]) -> list[str]:
     lines = [f"A call applies {answer['Name']} again, with the rights of {found['Maker']}{until}."]
     lines += [f"It fetches {one}" for one in answer["Repositories"]] or ["No files come from Git."]
     lines.append("It takes the images whose tags have moved." if found["Pull"] else "It asks no registry.")
+    if workflow := found.get("Workflow"):
+        lines.append(f"It waits for the workflow {workflow}.")
     return [*lines, f"It does not work now: {found['Void']}."] if found["Void"] else lines
 
 

@@ -76,12 +76,19 @@ def _row(entry: dict[str, Any]) -> list[str]:
     metavar="VERSION",
     help="Default: the last version that was up before.",
 )
+@click.option(
+    "--keep-copies", is_flag=True, help="Keep the numbers of copies, and go back beyond each `scale`."
+)
+@click.option("--skip-tasks", is_flag=True, help="Run no completed task again, such as an older migration.")
 @change_options
-def rollback(session: Session, deployment: str, to: int | None, how: How) -> None:
+def rollback(
+    session: Session, deployment: str, to: int | None, keep_copies: bool, skip_tasks: bool, how: How
+) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/rollback."""
-    plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, deployment), "To": to})
+    kept = {name: True for name, given in (("KeepCopies", keep_copies), ("SkipTasks", skip_tasks)) if given}
+    plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, deployment), "To": to} | kept)
     tell_plan(session, plan, how)
-    carry_out(session, f"{UPDATE}/rollback", {"ID": plan["ID"], "To": plan["To"]}, plan, how)
+    carry_out(session, f"{UPDATE}/rollback", {"ID": plan["ID"], "To": plan["To"]} | kept, plan, how)
 
 
 @verb("promote", help="Let an update go on beyond its canaries.")

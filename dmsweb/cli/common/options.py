@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
+import sys
 
 import click
 
+from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import seconds
 
 
@@ -37,3 +39,9 @@ class Seconds(Finite):
         """Return the duration in seconds. Any other value is a usage error."""
         span = seconds(str(value))
         return super().convert(value if span is None else span, param, ctx)
+
+
+def confirm(question: str, *, code: str) -> None:
+    """Ask a person at a terminal whether to go on, and raise Refusal if not. A script has its warning, and goes on."""
+    if sys.stdin.isatty() and not click.confirm(question, err=True):
+        raise Refusal(code, "nothing is changed", hint="--yes goes on without the question")

@@ -201,3 +201,19 @@ def test_the_hook_passes_to_the_deployment_that_takes_over(hooked: Hooked) -> No
     scene.work()
     deployment_advance(scene.key)
     assert Hook.objects.get().deployment_id == scene.key
+
+
+def test_after_a_rollback_only_a_newer_commit_is_applied(hooked: Hooked) -> None:
+    def called() -> tuple[str, str]:
+        hooked.call()
+        hooked.sweep()
+        hooked.scene.work()
+        return hooked.states()[-1], hooked.page()
+
+    hooked.commit("bad")
+    assert called() == ("applied", "bad")
+    hooked.scene.ask("update/rollback", ID=hooked.scene.key)
+    hooked.scene.work()
+    assert called() == ("ignored", "first")
+    hooked.commit("mended")
+    assert called() == ("applied", "mended")

@@ -23,6 +23,15 @@ MAIN, DEV, TAG = ({"ref": f"refs/{name}"} for name in ("heads/main", "heads/dev"
         ({HUB: "ping"}, {}, [], False),
         ({HUB: "star"}, {}, [], False),
         ({HUB: "package"}, {}, [], True),
+        ({HUB: "package"}, {"action": "deleted"}, [], False),
+        ({HUB: "action_run_success"}, {"run": {"prettyref": "main"}}, ["main"], True),
+        ({HUB: "action_run_success"}, {"run": {"prettyref": "#7"}}, ["main"], False),
+        ({}, {"events": [{"action": "push", "target": {"tag": "1"}}]}, [], True),
+        ({}, {"events": [{"action": "push", "target": {"digest": "a layer"}}]}, [], False),
+        ({}, {"events": [{"action": "pull", "target": {"tag": "1"}}]}, [], False),
+        ({}, {"action": "delete", "target": {"repository": "shop"}}, [], False),
+        ({}, {"type": "PUSH_ARTIFACT", "event_data": {}}, [], True),
+        ({}, {"type": "PULL_ARTIFACT", "event_data": {}}, [], False),
         ({HUB: "push"}, MAIN, [], True),
         ({HUB: "push"}, DEV, [], False),
         ({HUB: "push"}, DEV, [""], False),
@@ -67,3 +76,23 @@ def test_any_body_gives_short_printable_words() -> None:
         assert (event.words + event.ignored([""])).isprintable()
         assert len(event.words) <= 160
         assert len(event.delivery) <= 64
+
+
+def run_of(name: str, path: str) -> dict[str, Any]:
+    return {"workflow_run": {"head_branch": "main", "conclusion": "success", "name": name, "path": path}}
+
+
+@pytest.mark.parametrize(
+    ("headers", "body", "counts"),
+    [
+        ({HUB: "workflow_run"}, run_of("Lint", ".github/workflows/lint.yml"), False),
+        ({HUB: "workflow_run"}, run_of("Build", ".github/workflows/build.yml"), True),
+        ({HUB: "workflow_run"}, run_of("", "build.yml@refs/heads/main"), True),
+        ({HUB: "action_run_success"}, {"run": {"prettyref": "main", "workflow_id": "build.yml"}}, True),
+        ({HUB: "action_run_success"}, {"run": {"prettyref": "main", "workflow_id": "lint.yml"}}, False),
+        ({HUB: "push"}, MAIN, False),
+        ({}, {}, True),
+    ],
+)
+def test_with_a_named_workflow_only_that_and_a_bare_post_count(headers, body, counts) -> None:
+    assert (event_of(headers, json.dumps(body).encode()).ignored(["main"], "build.yml") == "") == counts
