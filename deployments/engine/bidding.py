@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import replace
 from datetime import datetime
 from typing import Any
@@ -68,6 +68,16 @@ def change_in(facts: Facts) -> Change:
         if one.retired or (facts.outdated(one) and one.name not in facts.held_back)
     )
     return Change(frozenset(going), back=facts.update is not None and facts.update.back)
+
+
+def begins_at(facts: Facts, sites: Set[str]) -> bool:
+    """Say whether somebody has asked for work that would be new to one of these sites.
+
+    A launch may have waited in the queue. What has lost its machine, or goes back, only goes on.
+    """
+    update = facts.update
+    asked = update is not None and not update.back and not (update.move and update.move.by_notice)
+    return facts.launching or (asked and not sites <= {one.site for one in facts.current.values()})
 
 
 def request_in(facts: Facts, deployment: Deployment, ensemble: Ensemble, nodes: Sequence[str]) -> Requested:
@@ -141,7 +151,7 @@ class Bidder:
             with transaction.atomic():
                 if remote:  # its owner may have changed their mind since the bids came
                     demand_allowed(allowed_sites_of(deployment), map(offer_of, offered))
-                if remote and facts.launching:  # it may have waited in the queue
+                if remote and begins_at(facts, {bid.node.site for bid in remote.values()}):
                     demand_budget(deployment.owner, deployment.team_id, deployment.machines, now)
                 enforce(
                     deployment.owner,

@@ -20,6 +20,7 @@ from deployments.consent.selectors import demand_return
 from deployments.cost.services.budgets import demand_budget
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
+from deployments.ensemble.graph import tasks_between
 from deployments.ensemble.groups import with_their_groups
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_pass_on
@@ -113,6 +114,8 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
         if row.startable and row.desired != Desired.RETIRE:
             copies = [one for one in _with_group(deployment, row) if one.desired != Desired.RETIRE]
             demand_return(deployment, copies)
+            if any(one.node.site for one in copies):
+                demand_budget(deployment.owner, deployment.team_id, deployment.machines, timezone.now())
             record(
                 deployment,
                 EventKind.ALLOCATION,
@@ -200,7 +203,8 @@ def deployment_start(
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
         starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
-        together = with_their_groups(ensemble, (row.name for row in starting))
+        names = {row.name for row in starting}
+        together = with_their_groups(ensemble, names if changed else names | tasks_between(ensemble, names))
         starting = [row for row in rows if row.name in together]
         demand_return(deployment, (row for row in starting if row.desired != Desired.RETIRE))
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from deployments.ensemble.model import COMPLETED, NONE, STARTED, AllocationSpec, Ensemble
 
@@ -30,6 +30,26 @@ def far_dependencies(ensemble: Ensemble) -> dict[str, tuple[str, ...]]:
         for name, home in homes.items()
     }
     return {name: others for name, others in found.items() if others}
+
+
+def tasks_between(ensemble: Ensemble, starting: Collection[str]) -> set[str]:
+    """Return the tasks through which one of the starting allocations waits for another, such as a migration.
+
+    They run again, as with Compose. A task that stayed completed would let its dependents start at once.
+    """
+    specs, depth = ensemble.allocations, levels(ensemble)
+    tasks = sorted(
+        (name for name, spec in specs.items() if spec.ready_when == COMPLETED), key=depth.__getitem__
+    )
+    behind = set(starting)
+    for name in tasks:
+        if not behind.isdisjoint(specs[name].depends_on):
+            behind.add(name)
+    found = {name for name in starting if name in specs}
+    for name in reversed(tasks):
+        if name in behind and any(name in specs[other].depends_on for other in found):
+            found.add(name)
+    return found.difference(starting)
 
 
 def starts_sooner(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:

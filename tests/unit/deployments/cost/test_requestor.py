@@ -26,7 +26,7 @@ from node.capability.rules.money import Money
 from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable
 from node.volume.people import person_key
-from tests.unit.deployments import world
+from tests.unit.deployments import updating, world
 from tests.unit.deployments.cost.books import DAY, HOUR, Partner, charged, so_far
 from tests.unit.deployments.played_site import (
     CHANGING,
@@ -302,3 +302,26 @@ def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
     with pytest.raises(Refusal, match="uni/optics has spent"):
         world.submit(here.node, here.root, tree, team=team)
     assert world.submit(here.node, here.root, tree)
+
+
+def test_with_a_used_up_budget_no_version_takes_work_to_another_site(machine, here, there):
+    take_work(here)
+
+    def version(peer):
+        tree = {"allocations": {"one": world.allocation("service")}, "nodes": {"n": {"allocations": ["one"]}}}
+        tree["nodes"]["n"]["peer"] = peer
+        return tree
+
+    row = world.submit(here.node, here.root, version(here.node.peer_id))
+    updating.played(row)
+    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    updating.changed(row, version(there.peer_id))
+    machine.passes(1)
+    updating.played(row)
+    bids_in(row)
+    updating.played(row)
+    update = row.updates.get()
+    assert (update.state, "commit" in there.told) == (
+        "undone",
+        False,
+    ) and "budget is used up" in update.reason
