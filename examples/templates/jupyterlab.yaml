@@ -3,6 +3,7 @@ allocations:
   main:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     resources:
       cpu: {cores: {{ cores }}}
       ram: {size: {{ ram }}}
@@ -12,9 +13,10 @@ allocations:
       type: docker
       image: {{ image }}
       # The site's login protects it, so it needs no token of its own.
-      cmd: [start-notebook.py, --IdentityProvider.token=]
+      cmd: [start-notebook.py, --IdentityProvider.token=, --ServerApp.root_dir=/home/jovyan/work]
       environment: {{ variables }}
       expose: [8888]
+      keep_container: true
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /home/jovyan/work}
 nodes:

@@ -3,6 +3,7 @@ allocations:
   main:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     resources:
       cpu: {cores: {{ cores }}}
       ram: {size: {{ ram }}}
@@ -16,6 +17,7 @@ allocations:
       expose: [9001]
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /data}
+    backup: {pause: true}
 nodes:
   here:
     allocations: [main]

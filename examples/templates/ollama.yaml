@@ -3,6 +3,7 @@ allocations:
   ollama:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     resources:
       cpu: {cores: {{ cores }}}
       ram: {size: {{ ram }}}
@@ -16,6 +17,7 @@ allocations:
   chat:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     depends_on: [ollama]
     resources: {cpu: {cores: 0.5}, ram: {size: 2}, disk: {size: 5}}
     execution:
@@ -26,6 +28,7 @@ allocations:
       expose: [8080]
     volume:
       - {type: local, src: chat, mount_destination: /app/backend/data}
+    backup: {pause: true}
 nodes:
   here:
     allocations: [ollama, chat]

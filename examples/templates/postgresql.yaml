@@ -3,6 +3,7 @@ allocations:
   main:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     resources:
       cpu: {cores: {{ cores }}}
       ram: {size: {{ ram }}}
@@ -14,7 +15,7 @@ allocations:
       environment: ["POSTGRES_PASSWORD=${secret:{{ password }}}", PGDATA=/data/rows]
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /data}
-    healthcheck: {type: command, exec: [pg_isready, -U, postgres], interval: 10s}
+    healthcheck: {type: command, exec: [pg_isready, -U, postgres], interval: 10s, start_period: 5m, on_unhealthy: keep}
     backup: {command: [psql, -U, postgres, -c, CHECKPOINT], pause: true}
 nodes:
   here:

@@ -3,6 +3,7 @@ allocations:
   main:
     type: service
     executor: docker
+    failure_recovery: one_for_one
     resources:
       cpu: {cores: {{ cores }}}
       ram: {size: {{ ram }}}
@@ -15,6 +16,7 @@ allocations:
       cmd: [--auth, none, --bind-addr, "0.0.0.0:8080", /home/coder/project]
       environment: {{ variables }}
       expose: [8080]
+      keep_container: true
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /home/coder/project}
 nodes:
