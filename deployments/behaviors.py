@@ -19,6 +19,7 @@ from deployments.allocation.selectors import current, silent_places
 from deployments.consent.rules import Machines
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
+from deployments.ensemble.graph import tasks_between
 from deployments.logs.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
@@ -43,6 +44,7 @@ from deployments.services.unconfirmed_ends import unreached
 from deployments.sharing.teams import demand_owner, own_team, team_set
 from deployments.submit import deployment_submit, name_of, read_given, warnings_before
 from deployments.version.hours import rest_end
+from deployments.version.selectors import ensemble_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -362,7 +364,10 @@ def deployment_started(
         for row in rows or deployment.allocations.exclude(status=Allocation.Status.COMPLETED)
         if row.startable
     ]
-    for row in ended:
+    if between := tasks_between(ensemble_in(deployment.version_id), [row.name for row in ended]):
+        ended += (row for row in deployment.allocations.filter(name__in=between) if row.startable)
+    # Each wish is a step of the engine, so what another waits for comes first.
+    for row in sorted(ended, key=lambda row: row.level):
         allocation_start_ask(row, actor=actor, name=name)
     return messages.DeploymentStartResponse(
         id=deployment.pk, started=sorted(map(str, ended)), unreached=silent_places(ended) or None

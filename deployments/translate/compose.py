@@ -105,14 +105,20 @@ def translate(
 
 @dataclass(frozen=True, slots=True)
 class Outline:
-    """The name of a project, and its services of all profiles."""
+    """The name of a project, and its services of all profiles. `unchosen` are those of other profiles."""
 
     name: str
     services: tuple[str, ...]
+    unchosen: frozenset[str] = frozenset()
 
 
 def outline(
-    files: Sequence[Named], *, project: str, variables: Variables[str, str], contents: Contents
+    files: Sequence[Named],
+    *,
+    project: str,
+    variables: Variables[str, str],
+    contents: Contents,
+    profiles: frozenset[str] = frozenset(),
 ) -> Outline | None:
     """Return the outline of compose files, or None if they cannot be read. Faults within a service do not matter."""
     notes = Notes()
@@ -123,8 +129,9 @@ def outline(
     if model is None:
         return None
     services = model.tree.items.get("services")
-    names = tuple(services.items) if isinstance(services, Mapping) else ()
-    return Outline(model.name.plain, names)
+    named = services.items if isinstance(services, Mapping) else {}
+    whole = {name: node for name, node in named.items() if isinstance(node, Mapping)}
+    return Outline(model.name.plain, tuple(named), frozenset(whole.keys() - _wanted(whole, profiles)))
 
 
 def _translated(

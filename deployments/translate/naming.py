@@ -22,8 +22,7 @@ class Names:
 
     def take(self, name: str, path: str, mark: Mark) -> str:
         """Return a free name for the service, and note if it differs from its own."""
-        base = _UNFIT.sub("-", name).strip("-") or "service"
-        wanted = _cut(base, "")
+        wanted = base = allocation_name(name)
         number = 2
         while wanted.lower() in self._taken:
             wanted = _cut(base, f"-{number}") + f"-{number}"
@@ -33,6 +32,11 @@ class Names:
         if wanted != name:
             self.notes.lost(path, mark, f"the name {name[:60]!r} is no host name: the allocation is {wanted}")
         return wanted
+
+
+def allocation_name(service: str) -> str:
+    """Return the name that a service gets, unless another one has that."""
+    return _cut(_UNFIT.sub("-", service).strip("-") or "service", "")
 
 
 def _cut(base: str, suffix: str) -> str:

@@ -45,12 +45,14 @@ def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity
     others = (
         others.exclude(deployment__in=going).exclude(former).filter(node__in={row.node_id for row in rows})
     )
-    held, waiting = _mounts(others), mounted_by(rows)
+    held, waiting, folders = _mounts(others), mounted_by(rows), _folders(going)
 
     def why(row: Volume) -> str:
         users = held.get(_place(row), set()) | {key.partition("_")[0] for key in waiting[row.pk]}
         if row.name in external:
             return "it is external"
+        if folder := folders.get(row.name):
+            return f"it has what was written to the folder {folder} of the project"
         if users := users - set(going):
             seen = visible_to(asker).filter(pk__in=users).order_by("name").first()
             return f"{f'{seen.name} ({seen.pk[:8]})' if seen else 'another deployment'} uses it"
@@ -71,6 +73,21 @@ def leftover_delete(one: Leftover, asker: Identity) -> Leftover:
     except Refusal as refusal:
         return Leftover(one.volume, refusal.detail)
     return one
+
+
+def _folders(going: Collection[str]) -> dict[str, str]:
+    """Return the folders of compose projects to which these deployments have written, by the names of their volumes.
+
+    Compose never deletes such a folder, and here the volume has the only copy.
+    """
+    versions = Allocation.objects.filter(deployment__in=going).order_by().values_list("version", flat=True)
+    specs = (spec for key in versions.distinct() for spec in ensemble_in(key).allocations.values())
+    return {
+        one.src: one.stands_for
+        for spec in specs
+        for one in spec.volumes
+        if one.stands_for and not one.read_only
+    }
 
 
 def _place(volume: Volume) -> tuple[str, str]:

@@ -115,7 +115,8 @@ def _ended_words(answer: dict[str, Any]) -> str:
     "--volumes",
     "-v",
     is_flag=True,
-    help="Also delete its volumes with their files. External ones stay, and those that other deployments use.",
+    help="Also delete its volumes with their files. External ones stay, those of a project's folders, and those "
+    "that other deployments use.",
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 @click.option(
@@ -250,10 +251,22 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
         f"{_service(session, deployment, name)} {_asked(answer, 'restart')}"
         for name in answer.get("Restarted") or [answer["AllocationID"]]
     ]
+    _tell_unchanged_files(session, deployment)
     if wait:
         tell_end(session, answer["AllocationID"].partition("_")[0], timeout, {}, told)
     else:
         session.show(answer, lambda out: out.line("\n".join(said)))
+
+
+def _tell_unchanged_files(session: Session, deployment: str) -> None:
+    """Say that a restart brings no edits. With Compose it does, because the files are mounted from the folder."""
+    with unless_lacking():
+        specs = session.deployment(deployment)["ensemble"]["V1"]["allocations"].values()
+        if any(spec["execution"].get("params", {}).get("files") for spec in specs):
+            verb_name = "apply" if session.project is None else "compose up -d"
+            session.output.log(
+                f"mounted files stay as they were deployed; {DMS} {verb_name} brings your edits"
+            )
 
 
 def _has_one(session: Session, deployment: str) -> bool:

@@ -32,28 +32,37 @@ deployment_argument = click.argument("deployment", default="", shell_complete=de
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """The options that stand between `compose` and its verb."""
+    """The options that stand between `compose` and its verb, and what the verb has learned about the deployment.
+
+    `prefix` is the name with which its volumes begin, unless its files say that. `staying` are deployed services of
+    other profiles.
+    """
 
     files: tuple[str, ...] = ()
     name: str = ""
     profiles: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+    prefix: str = ""
+    staying: tuple[str, ...] = ()
 
     def called(self, session: Session) -> str:
         """Return the name of the project's deployment."""
-        if self.name:
-            return self.name
+        return self.name or self.outline(session).name
+
+    def outline(self, session: Session) -> Outline:
+        """Return the name and the services that its files have."""
         from dmsweb.cli.deployment.source import Source, outline_here  # it loads the parser
 
         found = outline_here(session, Source(self.files, self.profiles, self.env_files))
         if found is None:
             raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
-        return found.name
+        return found
 
 
 def typed_project() -> Project:
     """Return the options of the `compose` that runs this verb; empty ones without it."""
-    found: Project = click.get_current_context().meta.get(PROJECT, Project())
+    ctx = click.get_current_context(silent=True)
+    found: Project = ctx.meta.get(PROJECT, Project()) if ctx else Project()
     return found
 
 

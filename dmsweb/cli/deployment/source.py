@@ -22,7 +22,7 @@ from deployments.translate.allowed import allowance_of, with_one_command
 from deployments.translate.compose import OF_SERVICE
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import DOTENV, NAMES
+from dmsweb.cli.deployment.project import DOTENV, NAMES, typed_project
 from dmsweb.cli.deployment.reading import ensemble_text, warned
 from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
 from dmsweb.cli.files.luggage import Luggage
@@ -106,13 +106,14 @@ def read_source(
         if content is not None and (source.profiles or source.env_files):
             raise click.UsageError(f"--profile and --env-file are for compose files; {files[0]} is none")
         return files[0], content
-    profiles = source.profiles or [one.strip() for one in variables.get("COMPOSE_PROFILES", "").split(",")]
-    folder = project_of(files[0])
+    project, folder = typed_project(), project_of(files[0])
+    services = (OF_SERVICE + name for name in (source.service, *project.staying) if name)
     convert = partial(
         converted,
         files,
         folder,
-        profiles=[one for one in (*profiles, source.service and OF_SERVICE + source.service) if one],
+        profiles=[*_profiles(source, variables), *services],
+        name=project.prefix,
         env_files=_dotenvs(source, folder),
         content=content,
         luggage=luggage,
@@ -134,12 +135,23 @@ def outline_here(session: Session, source: Source | None = None) -> Outline | No
     folder = project_of(files[0])
     read = [(name, read_compose(name)) for name in files]
     variables = _read_variables(_dotenvs(source, folder), folder)
-    found = outline(read, project=folder.name, variables=variables, contents=contents(folder))
+    found = outline(
+        read,
+        project=folder.name,
+        variables=variables,
+        contents=contents(folder),
+        profiles=_profiles(source, variables),
+    )
     if found is not None and found.name:
         return replace(found, name=found.name[:NAME_MAX])
     # The whole translation says what is wrong, or names a project whose own name has no Latin letter.
     ensemble = parse(text_of(session, source, strict=False)[0]).required()
     return Outline(name_of(ensemble), tuple(ensemble.allocations))
+
+
+def _profiles(source: Source, variables: Mapping[str, str]) -> frozenset[str]:
+    named = source.profiles or variables.get("COMPOSE_PROFILES", "").split(",")
+    return frozenset(one.strip() for one in named) - {""}
 
 
 def _dotenvs(source: Source, folder: Path) -> tuple[str, ...]:

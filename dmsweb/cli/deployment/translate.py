@@ -15,6 +15,7 @@ from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.problems import Problem
 from deployments.translate import Files, Folders, Translation, translate
+from deployments.translate.project.name import VARIABLE as NAME_VARIABLE
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.luggage import Luggage
@@ -88,13 +89,14 @@ def converted(
     *,
     profiles: Sequence[str] = (),
     env_files: Sequence[str] = (),
+    name: str = "",
     content: bytes | None = None,
     numbers: Numbers = NUMBERS,
     luggage: Luggage | None = None,
 ) -> Translation:
     """Translate compose files on this machine, with its variables. `content` is that of the first, if it is known.
 
-    `luggage` gets the files that must be uploaded; without it they are left out.
+    `luggage` gets the files that must be uploaded; without it they are left out. `name` overrides the project's.
     """
     luggage = luggage or Luggage(packs=False)
     luggage.folder = folder
@@ -102,7 +104,7 @@ def converted(
         read_compose(files[0]) if content is None else content,
         more=[(file, read_compose(file)) for file in files[1:]],
         project="" if files[0] == STREAM else folder.name,
-        environ=os.environ,
+        environ={**os.environ, NAME_VARIABLE: name} if name else os.environ,
         dotenv=[(file, read_compose(file)) for file in env_files] if env_files else None,
         files=reader(folder),
         contents=contents(folder),

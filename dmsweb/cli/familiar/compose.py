@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import agreed
 from dmsweb.cli.change.scale import scale
 from dmsweb.cli.common.command_line import MARK, WithCommand, invoke, split_of, verb_named
@@ -17,14 +18,17 @@ from dmsweb.cli.deployment.execute import execute
 from dmsweb.cli.deployment.overview import ls
 from dmsweb.cli.deployment.project import PROJECT, Project, meant, typed_project
 from dmsweb.cli.deployment.services import ps
+from dmsweb.cli.deployment.waiting import last_lines
+from dmsweb.cli.familiar.deployed import Deployed
 from dmsweb.cli.familiar.verbs import version
 from dmsweb.cli.log.logs import logs
 from dmsweb.cli.run.docker_ways import RunCommand
+from dmsweb.cli.run.one_off import start_and_wait
 
 
 @click.group("compose", cls=Verbs, help="Run the compose project of this folder with the verbs of Compose.")
 @click.option("--file", "-f", "files", multiple=True, help="Compose file; default: that of this folder.")
-@click.option("--project-name", "-p", "name", default="", help="Name of the deployment.")
+@click.option("--project-name", "-p", "name", default="", help="Name of the deployment, and of its volumes.")
 @click.option("--profile", "profiles", multiple=True, help="Include this profile; * for all.")
 @click.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Variables, in place of .env.")
 @common_options
@@ -70,7 +74,7 @@ def _each(option: str, values: tuple[str, ...]) -> list[str]:
 )
 @agreed
 def up(session: Session, services: tuple[str, ...], detach: bool, yes: bool) -> None:
-    """Run `apply`, and without --detach `logs` and `stop`."""
+    """Run `apply`, and `start` for what that leaves ended. Without --detach, run `logs` and `stop`."""
     if services:
         raise click.UsageError(
             f"up takes the whole project; {DMS} compose start {services[0]} starts one service of it again"
@@ -78,7 +82,18 @@ def up(session: Session, services: tuple[str, ...], detach: bool, yes: bool) -> 
     project, name = typed_project(), meant(session, "")
     source = _each("--file", project.files) + _each("--profile", project.profiles)
     source += _each("--env-file", project.env_files)
+    deployed = Deployed(session)
+    deployed.tell_former_volumes(yes=yes)
+    deployed.adopt()
+    before = deployed.ended()
     invoke("apply", [*source, f"--name={name}", "--wait", *(["--yes"] if yes else [])])
+    if before and (ended := [key for key, run in deployed.ended().items() if before.get(key) == run]):
+        document = start_and_wait(session, name, ended, yes=yes)
+        if document["status"] == "Failed" or "unwell" in document or document.get("timed_out"):
+            last_lines(session, document)
+            raise Refusal(
+                "not_started", f"{', '.join(ended)} did not come up", hint=f"{DMS} show {name} says why"
+            )
     if detach:
         return
     try:
@@ -90,7 +105,9 @@ def up(session: Session, services: tuple[str, ...], detach: bool, yes: bool) -> 
 
 
 @verb("down", help="Stop the project and delete its deployment. Its named volumes stay.", group=compose)
-@click.option("--volumes", "-v", is_flag=True, help="Also delete its volumes with their files.")
+@click.option(
+    "--volumes", "-v", is_flag=True, help="Also delete its volumes, except those of the project's folders."
+)
 @click.option("--remove-orphans", is_flag=True, expose_value=False, help="Has no effect.")
 def down(session: Session, volumes: bool) -> None:
     """Run `delete --stop`."""
@@ -117,8 +134,13 @@ class ServiceCommand(RunCommand):
     cls=ServiceCommand,
 )
 @click.argument("service")
-def run(service: str) -> None:
+@click.pass_obj
+def run(session: Session, service: str) -> None:
     """Run `run --service`."""
     project, found = typed_project(), split_of(click.get_current_context())
+    if project.name and (
+        project.files or project.env_files
+    ):  # otherwise it reads no files, or they name the volumes
+        Deployed(session).adopt()
     named = _each("--file", project.files) + ([f"--deployment={project.name}"] if project.name else [])
     invoke("run", [f"--service={service}", *named, *found.options, MARK, *found.command])

@@ -32,12 +32,19 @@ def submit_one_off(
         if refusal.code != "dependency_not_ready":
             raise
         names = [reason["path"] for reason in refusal.problem()["errors"]]
+    start_and_wait(session, payload["ID"], names, yes=yes, timeout_s=payload.get("DeadlineSeconds", START_S))
+    return call_agreed(session, RUN, payload, yes=yes)
+
+
+def start_and_wait(
+    session: Session, deployment: str, names: Sequence[str], *, yes: bool, timeout_s: float = START_S
+) -> dict[str, Any]:
+    """Start ended allocations, show the steps, and return the deployment once it is up or has failed."""
     session.output.log(f"waiting for {', '.join(names)}")
-    key = session.deployment(payload["ID"])["id"]
+    key = session.deployment(deployment)["id"]
     told = session.get(f"/deployments/{key}/events/", limit=1)["total"]
     call_agreed(session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes)
-    wait_for(session, key, payload.get("DeadlineSeconds", START_S), told)
-    return call_agreed(session, RUN, payload, yes=yes)
+    return wait_for(session, key, timeout_s, told)
 
 
 def schedule_one_off(
