@@ -4,26 +4,23 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Literal
 
 from django.db.models import Q, TextField
 from django.db.models.functions import Cast
 
 from capabilities.models import Identity, TeamMembership
-from capabilities.rules.refusal import Refusal
 from deployments.array.selectors import arrays_visible_to
-from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.secrets import names_in, secrets_of
 from deployments.models import Array, Deployment, Schedule, Secret
 from deployments.rules import states
-from deployments.schedule.checks import work_of
 from deployments.schedule.selectors import schedules_visible_to
 from deployments.secret.rules.registries import host_in
 from deployments.secret.selectors import Usable, usable_by
 from deployments.secret.services import with_logins
 from deployments.selectors import visible_to
 from deployments.version.selectors import earlier_in_use, ensemble_in, versions_in_use
+from deployments.waiting import planned
 
 User = Deployment | Schedule | Array
 Kind = Literal["deployment", "schedule", "array"]
@@ -44,11 +41,12 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[User]]:
     wanted = list(secrets)
     users: dict[int, list[User]] = {row.pk: [] for row in wanted}
     members = TeamMembership.objects.filter(team__in={row.team_id for row in wanted if row.team_id})
-    people = Q(owner__in={row.owner_id for row in wanted if row.owner_id})
-    people |= Q(owner__in=members.values("identity"))
+    owners = {row.owner_id for row in wanted if row.owner_id}.union(
+        members.values_list("identity", flat=True)
+    )
     logins = any(host_in(row.name) for row in wanted)
     usable: dict[int, Usable] = {}
-    for user, names in (*_later(people, logins=logins), *_deployed(people)):
+    for user, names in (*_later(owners, logins=logins), *_deployed(Q(owner__in=owners))):
         if user.owner_id not in usable:
             usable[user.owner_id] = usable_by(user.owner)
         known = usable[user.owner_id].found
@@ -70,23 +68,12 @@ def _deployed(people: Q) -> Iterator[tuple[User, set[str]]]:
         yield row, named[row.pk]
 
 
-def _later(people: Q, *, logins: bool) -> Iterator[tuple[User, set[str]]]:
+def _later(owners: Iterable[int], *, logins: bool) -> Iterator[tuple[User, set[str]]]:
     """Yield schedules and arrays with the secrets of their next deployment. With `logins`, also those of registries."""
-    schedules = Schedule.objects.alias(text=TEXT).filter(people, service=None)
-    arrays = Array.objects.alias(text=TEXT).filter(people, state=states.ArrayState.RUNNING)
-    if not logins:  # no text names a login: a deployment gets it when it is submitted
-        schedules, arrays = schedules.filter(NAMING | ~Q(one_off={})), arrays.filter(NAMING)
-    rows: list[Schedule | Array] = [
-        *schedules.select_related("owner").order_by("created_at"),
-        *arrays.select_related("owner").order_by("created_at"),
-    ]
-    for row in rows:
-        with suppress(Refusal):  # a one-off whose deployment or service is gone starts nothing
-            if isinstance(row, Schedule):
-                ensemble = work_of(row, dependencies=False).given.parsed.required()
-            else:
-                ensemble = ensemble_of(row.ensemble)
-            yield row, names_in(with_logins(row.owner, ensemble) if logins else ensemble)
+    for one in planned(owners):
+        if not isinstance(one.by, Deployment):
+            # No text names a login: a deployment gets it when it is submitted.
+            yield one.by, names_in(with_logins(one.by.owner, one.ensemble) if logins else one.ensemble)
 
 
 def seen_by(identity: Identity, users: Sequence[User]) -> list[User]:

@@ -1,15 +1,19 @@
-"""The allocations that deployments wait to place. They have no rows yet, but what they name is in use already."""
+"""Work that waits for a place, or will run later. It has no rows yet, but what it names is in use already."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from django.db.models import Q
+
+from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.manifest import allocation_id
-from deployments.ensemble.model import AllocationSpec
-from deployments.models import Allocation, Deployment
+from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.models import Allocation, Array, Deployment, Schedule
 from deployments.rules import states
-from deployments.version.selectors import ensemble_in
+from deployments.rules.versions import only
+from deployments.version.selectors import ensemble_in, readable
 from node.models import Node
 
 
@@ -46,3 +50,43 @@ def unplaced(owners: Iterable[int] | None = None) -> Iterator[Unplaced]:
                 if (pk, name) not in placed:
                     key = allocation_id(pk, node.name, name)
                     yield Unplaced(key, pk, called, owner_id, node.peer, ensemble.allocations[name])
+
+
+@dataclass(frozen=True, slots=True)
+class Planned:
+    """An ensemble that will run without anybody asking again, and the row that will run it."""
+
+    by: Deployment | Schedule | Array
+    ensemble: Ensemble
+
+    def __str__(self) -> str:
+        kind = "" if isinstance(self.by, Deployment) else f"the {type(self.by).__name__.lower()} "
+        return kind + self.by.name
+
+
+def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
+    """Yield what will run later: schedules, also paused ones, arrays, services with hours, both sides of updates."""
+    whose = Q() if owners is None else Q(owner__in=list(owners))
+    for schedule in Schedule.objects.filter(whose).defer("source").order_by("created_at"):
+        if ensemble := ensemble_of(schedule.ensemble) if schedule.ensemble else _followed(schedule):
+            service = schedule.one_off.get("Service")
+            own = [name for name, spec in ensemble.allocations.items() if service in (name, spec.service)]
+            yield Planned(schedule, only(ensemble, own) if own else ensemble)
+    for array in Array.objects.filter(whose, state=states.ArrayState.RUNNING).order_by("created_at"):
+        yield Planned(array, ensemble_of(array.ensemble))
+    for row in (
+        Deployment.objects.filter(whose, update__isnull=False).select_related("update").order_by("created_at")
+    ):
+        assert row.update is not None
+        yield from (Planned(row, ensemble_in(key)) for key in {row.version_id, row.update.previous_id})
+
+
+def _followed(schedule: Schedule) -> Ensemble | None:
+    """Return the version of the deployment that a schedule will start again, or whose service it runs as a one-off."""
+    rows = Deployment.objects.filter(owner=schedule.owner_id, delete_wanted=False).order_by("created_at")
+    if schedule.service_id is None:
+        rows = rows.filter(name=schedule.one_off.get("ID"))
+    else:
+        rows = rows.filter(pk=schedule.service_id) if schedule.resting else rows.none()
+    version = rows.values_list("version", flat=True).last()
+    return readable(version) if version else None

@@ -136,5 +136,6 @@ def image_item(row: Image, users: Users) -> ImageItem:
         used_at=row.used_at.isoformat(),
         allocations=users.allocations,
         containers=users.containers,
+        later=users.later,
         others=users.others,
     )

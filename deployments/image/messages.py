@@ -44,6 +44,11 @@ class ImageItem(Message):
     containers: list[str] = Field(
         alias="Containers", description="Other containers that use it; only administrators see them."
     )
+    later: list[str] = Field(
+        default_factory=list,
+        alias="Later",
+        description="The schedules and arrays that will use it, in words.",
+    )
     others: int = Field(alias="Others", description="Number of users that the caller may not see.")
 
 

@@ -12,12 +12,13 @@ from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from deployments.ensemble.members.container import BUILD
+from deployments.ensemble.model import AllocationSpec
 from deployments.image.rules import Ran, image_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.users import Users
 from deployments.selectors import team_share_lacks, visible_to
-from deployments.waiting import Unplaced, unplaced
+from deployments.waiting import Planned, planned, unplaced
 from node.image.rules import asked_for
 from node.machine.rules.instances import public_id
 from node.models import Image, KeptContainer, Node
@@ -73,12 +74,18 @@ def images_of(rows: QuerySet[Allocation]) -> set[str]:
 
 
 def images_awaited_on(node: Node) -> set[str]:
-    """Return the names of the images that waiting deployments will use if they come to the node."""
-    return {_awaited(one) for one in unplaced() if one.may_come_to(node)} - {""}
+    """Return the names of the images that waiting and later work will use if it comes to the node."""
+    waiting = {_image_of(one.spec) for one in unplaced() if one.may_come_to(node)}
+    return waiting.union(*(_images_on(node, one) for one in planned())) - {""}
 
 
-def _awaited(one: Unplaced) -> str:
-    return str(one.spec.execution.params.get("image", "")) if one.spec.executor == "docker" else ""
+def _images_on(node: Node, work: Planned) -> set[str]:
+    possible = (one for one in work.ensemble.nodes.values() if one.peer in ("", node.peer_id))
+    return {_image_of(work.ensemble.allocations[name]) for one in possible for name in one.allocations}
+
+
+def _image_of(spec: AllocationSpec) -> str:
+    return str(spec.execution.params.get("image", "")) if spec.executor == "docker" else ""
 
 
 def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
@@ -93,7 +100,7 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
 
 
 def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
-    """Return what uses each image now, in a kept container, or waits to, as far as `identity` may see it."""
+    """Return what uses each image now, in a kept container, or later, as far as `identity` may see it."""
     whole = sees_all(identity)
     found = {
         row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
@@ -113,7 +120,7 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     ]
     machines = {row.node for row in images}
     lines += [
-        (one.key, one.deployment_id, node.pk, _awaited(one))
+        (one.key, one.deployment_id, node.pk, _image_of(one.spec))
         for one in unplaced()
         for node in machines
         if one.may_come_to(node)
@@ -127,4 +134,13 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
                 found[there[key].pk].deployments[public_id(pk)] = seen[deployment]
             else:
                 found[there[key].pk].others += 1
+    # An update has instances, or waits for their places.
+    for work in (one for one in planned() if not isinstance(one.by, Deployment)):
+        for node in machines:
+            there = nodes[node.pk]
+            for key in asked_for(_images_on(node, work), {name: row.names for name, row in there.items()}):
+                if whole or work.by.owner_id == identity.pk:
+                    found[there[key].pk].later.append(str(work))
+                else:
+                    found[there[key].pk].others += 1
     return found

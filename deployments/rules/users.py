@@ -11,16 +11,19 @@ class Users:
 
     allocations: list[str] = field(default_factory=list)
     containers: list[str] = field(default_factory=list)
+    later: list[str] = field(default_factory=list)  # in words, such as "the schedule nightly"
     others: int = 0
     # The name of the deployment of each allocation, where it is known.
     deployments: dict[str, str] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
-        return bool(self.allocations or self.containers or self.others)
+        return bool(self.allocations or self.containers or self.later or self.others)
 
     def named(self, most: int) -> str:
         """Return the first users and the number of the others, for a sentence."""
-        names = [*self.allocations, *(f"the container {name}" for name in self.containers)][:most]
+        names = [*self.allocations, *(f"the container {name}" for name in self.containers), *self.later][
+            :most
+        ]
         if self.others:
             names.append(f"{self.others} other{'s' if self.others > 1 else ''}")
         return ", ".join(names)

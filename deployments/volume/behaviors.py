@@ -180,5 +180,6 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,
         created_at=row.created_at.isoformat(),
         mounted_by=[public_id(key) for key in users.allocations],
+        later=users.later,
         others=users.others,
     )

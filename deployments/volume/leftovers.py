@@ -11,13 +11,14 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import EXTERNAL_VOLUMES
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Deployment, Schedule
 from deployments.rules import states
 from deployments.selectors import visible_to
 from deployments.version.selectors import ensemble_in
 from deployments.volume.remote.selectors import name_of
 from deployments.volume.removal import volume_delete
-from deployments.volume.selectors import demand_on_volume, mounted_by
+from deployments.volume.selectors import demand_on_volume, mounted_by, planned_for
+from deployments.waiting import Planned
 from node.models import Volume
 
 DELETE = "/dms/node/volume/delete"
@@ -45,6 +46,7 @@ def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity
     others = (
         others.exclude(deployment__in=going).exclude(former).filter(node__in={row.node_id for row in rows})
     )
+    later = planned_for(rows)
     held, waiting, folders = _mounts(others), mounted_by(rows), _folders(going)
 
     def why(row: Volume) -> str:
@@ -56,6 +58,8 @@ def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity
         if users := users - set(going):
             seen = visible_to(asker).filter(pk__in=users).order_by("name").first()
             return f"{f'{seen.name} ({seen.pk[:8]})' if seen else 'another deployment'} uses it"
+        if any(not _goes_with(one, going) for one in later[row.pk]):
+            return "a schedule, an array or an update will mount it"
         try:
             demand_on_volume(asker, row, DELETE)
         except Refusal as refusal:
@@ -73,6 +77,10 @@ def leftover_delete(one: Leftover, asker: Identity) -> Leftover:
     except Refusal as refusal:
         return Leftover(one.volume, refusal.detail)
     return one
+
+
+def _goes_with(one: Planned, going: Collection[str]) -> bool:
+    return (one.by.service_id if isinstance(one.by, Schedule) else one.by.pk) in going
 
 
 def _folders(going: Collection[str]) -> dict[str, str]:

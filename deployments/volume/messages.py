@@ -50,6 +50,11 @@ class VolumeItem(Message):
     mounted_by: list[str] = Field(
         alias="MountedBy", description="Ids of the allocations that mount it, or wait to."
     )
+    later: list[str] = Field(
+        default_factory=list,
+        alias="Later",
+        description="The schedules, arrays and updates that will mount it, in words.",
+    )
     others: int = Field(
         0, alias="Others", description="The number of further ones, which the caller may not see."
     )

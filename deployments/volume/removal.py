@@ -41,13 +41,21 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     # Each person who used a disputed volume has a row of it.
     rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
     found = [] if row.missing_at or row.incoming_at else list(users_seen(rows, asker).values())
-    users = Users([key for one in found for key in one.allocations], others=sum(one.others for one in found))
+    users = Users(
+        [key for one in found for key in one.allocations],
+        later=[words for one in found for words in one.later],
+        others=sum(one.others for one in found),
+    )
     if users or not all(map(volume_delete_ask, rows)):
+        only_later = users.later and not users.allocations
+        named = users.named(SHOWN) or "an allocation that has just begun"
         raise Refusal(
             "volume_mounted",
-            f"volume {row.name} is mounted by {users.named(SHOWN) or 'an allocation that has just begun'}",
+            f"volume {row.name} {'will be' if only_later else 'is'} mounted by {named}",
             status=409,
-            hint="first shut down the deployment that mounts it, or that waits to",
+            hint="first change or delete that"
+            if only_later
+            else "first shut down the deployment that mounts it, or that waits to",
             reasons=tuple(
                 Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
                 for name in users.allocations[:SHOWN]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
+from django.db.models import CharField, F, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
 
 from capabilities.models import Identity
@@ -23,7 +23,7 @@ from deployments.rules import states
 from deployments.rules.limits import ceiling
 from deployments.rules.users import Users
 from deployments.selectors import team_share_lacks, visible_to
-from deployments.waiting import Unplaced, unplaced
+from deployments.waiting import Planned, Unplaced, planned, unplaced
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.selectors import onboarded
@@ -124,16 +124,37 @@ def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
 
 
 def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int, Users]:
-    """Return what mounts each volume or waits to, as far as `identity` may see it. Without one, all are counted."""
-    found = mounted_by(volumes)
+    """Return what mounts each volume, now or later, as far as `identity` may see it. Without one, all are counted."""
+    found, later = mounted_by(volumes), planned_for(volumes)
     wanted = {_deployment_of(key) for keys in found.values() for key in keys}
     seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
+    whole = identity is not None and any(later.values()) and sees_all(identity)
     users = {}
     for pk, keys in found.items():
         shown = [key for key in keys if _deployment_of(key) in seen]
         names = {key: seen[_deployment_of(key)] for key in shown}
-        users[pk] = Users(allocations=shown, others=len(keys) - len(shown), deployments=names)
+        coming = [one for one in later[pk] if one.by.pk not in map(_deployment_of, keys)]
+        known = [str(one) for one in coming if whole or (identity and one.by.owner_id == identity.pk)]
+        hidden = len(keys) - len(shown) + len(coming) - len(known)
+        users[pk] = Users(allocations=shown, later=known, others=hidden, deployments=names)
     return users
+
+
+def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
+    """Return the work that will mount each volume later. Of several with one name, it takes the one used last."""
+    named: dict[tuple[int, str], dict[str, Planned]] = {}
+    for one in planned({row.owner_id for row in volumes if row.owner_id}):
+        for item in (item for spec in one.ensemble.allocations.values() for item in spec.volumes):
+            named.setdefault((one.by.owner_id, item.src), {})[one.by.pk] = one
+    found: dict[int, list[Planned]] = {row.pk: [] for row in volumes}
+    if named:
+        rows = Volume.objects.filter(owner__in={key[0] for key in named}, name__in={key[1] for key in named})
+        rows = rows.filter(delete_wanted=False, incoming_at=None).order_by(
+            F("mounted_at").asc(nulls_first=True)
+        )
+        last = {(owner, name): pk for owner, name, pk in rows.values_list("owner", "name", "pk")}
+        found |= {pk: list(named[key].values()) for key, pk in last.items() if key in named and pk in found}
+    return found
 
 
 def _deployment_of(allocation_id: str) -> str:

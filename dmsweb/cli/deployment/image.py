@@ -22,6 +22,7 @@ def size(bytes_: int) -> str:
 
 def _users(item: dict[str, Any]) -> str:
     names = [name[:8] + name[64:] for name in item["Allocations"]] + item["Containers"]
+    names += item.get("Later", ())
     if item["Others"]:
         names.append(f"{item['Others']} other{'s' if item['Others'] > 1 else ''}")
     return ", ".join(names) or "-"

@@ -60,7 +60,14 @@ def listing(session: Session, node: str) -> None:
                 item["Node"],
                 _owner(item),
                 item["Team"],
-                ", ".join([*(name[:8] + name[64:] for name in item["MountedBy"]), *_others(item)]) or "-",
+                ", ".join(
+                    [
+                        *(name[:8] + name[64:] for name in item["MountedBy"]),
+                        *item.get("Later", ()),
+                        *_others(item),
+                    ]
+                )
+                or "-",
                 str(item.get("ID", "")),
             ]
             for item in answer["Volumes"]
@@ -134,6 +141,7 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             goes = f"goes with the last deployment called {unnamed['Deployment']}"
             rows.insert(1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']}; {goes}"))
         rows += [("mounted by", f"{text} that you may not see") for text in _others(answer)]
+        rows += [("later mounted by", text) for text in answer.get("Later", ())]
         for title, text in rows:
             out.line(f"{title + ':':20} {text}")
         if not answer["Mounts"]:
