@@ -15,9 +15,10 @@ from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods
 
 from capabilities.rules.refusal import Refusal
-from node.backup.behaviors import PROVE, REMOVE, SET, START, STATUS
+from node.backup.behaviors import PROVE, REMOVE, START, STATUS
 from node.backup.forms import BackupForm
 from node.backup.messages import BackupStatusResponse
+from node.backup.selectors import SET
 from node.pages.requests import demand, invoke, refusals_told, response_of
 from node.selectors import host_node
 

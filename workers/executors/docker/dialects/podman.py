@@ -47,7 +47,7 @@ class PodmanClient(APIClient):
             found["Config"] = {**(found.get("Config") or {}), "Healthcheck": check}
         return found
 
-    def remove_network(self, net_id: str) -> None:
+    def remove_network(self, net_id: Any) -> None:
         """Remove a network unless it is in use. Podman checks that only if it gets the network's name."""
         super().remove_network(self.inspect_network(net_id)["Name"])
 
