@@ -25,6 +25,7 @@ from tests.e2e.browser import Visitor, chromium, log_in, shown_deployment, visit
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
+from tests.support.trees import files_holding
 
 pytestmark = pytest.mark.timeout(600)
 TICKS = "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.5; done"
@@ -366,9 +367,7 @@ def test_a_further_machine_gets_secrets_from_its_site_and_through_it_from_anothe
         site.cli("shutdown", key, "--wait")
         assert site.cli("logs", key).stdout == "is ***\n"
         site.cli("secret", "delete", "TOKEN")
-    homes = [one.home for one in (*bed.sites, *bed.workers)]
-    read = [path for home in homes for path in home.rglob("*") if path.is_file() and not path.is_symlink()]
-    assert [str(path) for path in read if value.encode() in path.read_bytes()] == []
+    assert files_holding(value, *(one.home for one in (*bed.sites, *bed.workers))) == []
 
 
 def test_another_site_places_anew_what_a_lost_machine_of_this_one_had(bed: Bed, window: Visitor) -> None:

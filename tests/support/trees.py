@@ -6,6 +6,7 @@ import hashlib
 import os
 import random
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 MIB = 1 << 20
@@ -60,3 +61,13 @@ def _content(path: Path) -> tuple[int, str]:
             if data != zeros:
                 digest.update(b"%d " % file.tell() + data)
         return file.tell(), digest.hexdigest()
+
+
+def files_holding(text: str, *roots: Path) -> list[Path]:
+    """The files below the roots that hold the text. A running site removes files while they are read."""
+    found = []
+    for path in (path for root in roots for path in root.rglob("*")):
+        with suppress(FileNotFoundError):
+            if path.is_file() and not path.is_symlink() and text.encode() in path.read_bytes():
+                found.append(path)
+    return found

@@ -12,7 +12,7 @@ from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import made
-from tests.support.trees import described, filled
+from tests.support.trees import described, files_holding, filled
 
 pytestmark = pytest.mark.timeout(1500)
 KEY = "the key of the repository"
@@ -76,9 +76,8 @@ def test_volumes_of_a_paused_service_come_back_to_a_worker_and_to_another_site(t
             assert (described(one / "tree"), (one / "dump").read_text()) == (before, "dumped\n")
             assert not (one / "table").exists()
 
-        stored = [path for path in there.home.rglob("*") if path.is_file() and not path.is_symlink()]
         for secret in (KEY, str(tmp_path / "repository")):
-            assert [path for path in stored if secret.encode() in path.read_bytes()] == []
+            assert files_holding(secret, there.home) == []
 
         bed.cli("kill", there.name)
         assert "far-one is not saved" in kim.cli("volume", "backup", "far-one", "--wait", check=False).stderr
