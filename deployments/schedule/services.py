@@ -7,7 +7,7 @@ from datetime import datetime
 
 from django.db import transaction
 
-from capabilities.models import Identity
+from capabilities.models import Identity, Team
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -21,6 +21,7 @@ from deployments.schedule.messages import Times
 from deployments.schedule.runs import locked, run_start, runs_add, runs_prune
 from deployments.schedule.selectors import running_of, waiting_of
 from deployments.services.succession import namesakes
+from deployments.sharing.teams import team_set
 
 # The columns that a new ensemble brings. The others belong to the clock, or to a pause.
 SET = (
@@ -76,12 +77,21 @@ def schedule_store(draft: Schedule, now: datetime, *, replaces: bool) -> Schedul
         Identity.objects.select_for_update(no_key=True).get(pk=draft.owner_id)
         old = own_called(draft.owner, draft.name, replaces=replaces)
     schedule = draft if old is None else _lock(old)
+    if schedule.team_id != draft.team_id:
+        _runs_share(schedule, draft.team)
     for column in SET:
         setattr(schedule, column, getattr(draft, column))
     times_put(schedule, draft.timing, now)
     schedule.save()
     schedule_announce(schedule)
     return schedule
+
+
+def _runs_share(schedule: Schedule, team: Team | None) -> None:
+    """Give the runs of a locked schedule its next team. A run that its owner has shared otherwise stays so."""
+    schedule_announce(schedule)
+    for run in Deployment.objects.filter(series=schedule.series, team=schedule.team):
+        team_set(run, team, actor=schedule.owner, tell=False)
 
 
 @transaction.atomic

@@ -89,9 +89,14 @@ def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *
 
 
 def team_set(
-    deployment: Deployment, team: Team | None, *, actor: Identity, level: Level = Level.MANAGE
+    deployment: Deployment,
+    team: Team | None,
+    *,
+    actor: Identity,
+    level: Level = Level.MANAGE,
+    tell: bool = True,
 ) -> None:
-    """Share the deployment with a team instead of the previous one, or with no team."""
+    """Share the deployment with a team instead of the previous one, or with no team. `tell`: its members hear of it."""
     demand_owner(deployment, actor)
     with transaction.atomic():
         # Announce before the change as well, to update the pages of the previous team's members.
@@ -102,5 +107,5 @@ def team_set(
         text = f"shared with the team {team}" if team else "no longer shared with a team"
         record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         announce(deployment)
-        for member in Identity.objects.filter(team_memberships__team=team) if team else ():
+        for member in Identity.objects.filter(team_memberships__team=team) if team and tell else ():
             shared_tell(deployment, member, None, actor=actor)

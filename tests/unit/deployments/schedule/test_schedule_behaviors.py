@@ -81,13 +81,28 @@ def test_a_change_of_times_leaves_the_rest(clock: Clock) -> None:
     )
 
 
-def test_others_see_and_change_a_schedule_only_through_its_team(clock: Clock) -> None:
+def team_made(clock: Clock) -> None:
     scene = clock.scene
     scene.ask("/dms/organisation/new", scene.root, Name="lab")
     scene.ask("/dms/team/new", scene.root, Name="lab/team")
     for name, role in (("alice", "deployer"), ("bob", "viewer")):
         scene.ask("/dms/organisation/member", scene.root, Organisation="lab", User=name)
         scene.ask("/dms/team/member", scene.root, Team="lab/team", User=name, Role=role)
+
+
+def test_the_past_runs_of_a_schedule_follow_its_team(clock: Clock) -> None:
+    scene = clock.scene
+    team_made(clock)
+    key = scene.ask("schedule/run", ID=clock.set()["Schedule"]["ID"])["EnsembleID"]
+    clock.set(Replace=True, Team="lab/team")
+    assert scene.ask("status", scene.bob, ID=key)["Status"]
+    clock.set(Replace=True, Team="")
+    assert scene.refusal("status", scene.bob, ID=key).status == 404
+
+
+def test_others_see_and_change_a_schedule_only_through_its_team(clock: Clock) -> None:
+    scene = clock.scene
+    team_made(clock)
     key = clock.set()["Schedule"]["ID"]
     verbs = [f"schedule/{verb}" for verb in ("run", "pause", "resume", "change", "delete")]
     assert scene.ask("list/schedules", scene.bob)["Total"] == 0
