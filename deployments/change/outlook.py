@@ -21,8 +21,9 @@ from deployments.models import Deployment
 from deployments.plan.services import Plan, plan
 from deployments.price.services import (
     AGREE,
-    NOT_PLACED,
+    demand_within,
     limit_of,
+    owners_limit,
     price_in,
     prices_of,
     question_about,
@@ -119,20 +120,11 @@ def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:
 def demand_price_agreed(change: Change, *, agreed: bool) -> None:
     """Raise Refusal if the price rises above a limit. Its author can agree to their own, but not to the owner's."""
     deployment, author = change.deployment, change.author
-    owners = limit_of(deployment.owner) if author.pk != deployment.owner_id else None
+    owners = owners_limit(deployment, author)
     if owners is None and (agreed or limit_of(author) is None):
         return
     found = outlook_of(change)
-    after = found.price_after
-    # An allocation without a place now may get one a moment later, at any price.
-    if owners is not None and (not found.fits or (after.above(owners) and after.exceeds(found.price_before))):
-        cost = f"it would cost {after.words}" if found.fits else NOT_PLACED
-        raise Refusal(
-            "above_owners_limit",
-            f"{cost}, and {deployment.owner} wants to be asked first",
-            status=403,
-            hint=f"ask {deployment.owner} to apply this version",
-        )
+    demand_within(owners, deployment, found.price_after if found.fits else None, found.price_before)
     if found.ask and not agreed:
         raise Refusal(ABOVE_LIMIT, found.ask, status=409, hint=AGREE)
 

@@ -14,7 +14,7 @@ from deployments.messages import AGREED_SAYS, DeploymentRequest
 from deployments.models import Deployment
 from deployments.move.services import Route, deployment_move, route_of
 from deployments.plan.consent import offers_for
-from deployments.price.services import demand_agreement
+from deployments.price.services import demand_agreement_to_move
 from deployments.selectors import deployment_get
 from deployments.volume.places import shown
 from node.actors.registry import Call, behavior
@@ -91,15 +91,8 @@ def deployment_moved(call: Call, request: MoveRequest) -> MoveResponse:
     route = route_of(deployment, request.to, request.nodes)
     if route.origins and not request.dry_run:
         _demand_consent(call, deployment, route)
-        there = ensemble_document(route.ensemble)
-        demand_agreement(
-            call.invoker,
-            deployment.orchestrator,
-            there,
-            agreed=request.agreed,
-            replaces=deployment.name,
-            machines=Machines(deployment.machines),
-            team=deployment.team,
+        demand_agreement_to_move(
+            call.invoker, deployment, ensemble_document(route.ensemble), agreed=request.agreed
         )
         route = deployment_move(
             deployment, call.invoker, request.to, request.nodes, now=call.now, deadline_s=request.deadline_s

@@ -173,6 +173,49 @@ def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed:
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
 
 
+def demand_agreement_to_move(
+    mover: Identity, deployment: Deployment, there: Mapping[str, Any], *, agreed: bool
+) -> None:
+    """Raise Refusal if a deployment would cost more elsewhere than its owner's limit, or than that of who moves it."""
+    own, owners = None if agreed else limit_of(mover), owners_limit(deployment, mover)
+    if own is None and owners is None:
+        return
+    node = deployment.orchestrator
+    made = plan(
+        owner=deployment.owner,
+        node=node,
+        ensemble=there,
+        usage=usage_of(node),
+        name=deployment.name,
+        replace_same=True,
+        machines=Machines(deployment.machines),
+        team=deployment.team,
+    )
+    demand_within(owners, deployment, made.price if made.placeable else None, total_of(deployment))
+    if why := question_about(own, made).why:
+        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
+
+
+def owners_limit(deployment: Deployment, actor: Identity) -> Money | None:
+    """Return the limit that binds somebody who acts on another person's deployment. They cannot agree to more."""
+    return None if actor.pk == deployment.owner_id else limit_of(deployment.owner)
+
+
+def demand_within(limit: Money | None, deployment: Deployment, after: Total | None, before: Total) -> None:
+    """Raise Refusal if the price rises above the limit of the deployment's owner.
+
+    `after` is None if something has no place now. It may get one a moment later, at any price.
+    """
+    if limit is not None and (after is None or (after.above(limit) and after.exceeds(before))):
+        cost = NOT_PLACED if after is None else f"it would cost {after.words}"
+        raise Refusal(
+            "above_owners_limit",
+            f"{cost}, and {deployment.owner} wants to be asked first",
+            status=403,
+            hint=f"ask {deployment.owner} to do it",
+        )
+
+
 def total_of(deployment: Deployment) -> Total:
     """Return the sum for an hour of the bids on which a deployment runs; nothing for a job of another site."""
     try:

@@ -215,6 +215,17 @@ def test_only_a_price_that_rises_above_the_limit_needs_an_agreement(priced: Scen
     assert priced.ask("update", Agreed=True, **dearer)["Changed"]
 
 
+def test_an_administrator_moves_nothing_to_a_machine_above_the_owners_limit(priced: Scene) -> None:
+    dear = Node.objects.filter(pk=world.make_node().pk)
+    dear.update(name="dear", price={"amount": "9", "currency": "EUR"})
+    priced.ask("price/limit", Limit={"amount": "5", "currency": "EUR"})
+    asked = {"ID": priced.key, "To": "dear"}
+    assert priced.refusal("move", priced.root, Agreed=True, **asked).code == "above_owners_limit"
+    assert priced.refusal("move", **asked).code == "price_above_limit"
+    dear.update(price={"amount": "4", "currency": "EUR"})
+    assert priced.ask("move", priced.root, **asked)["To"] == "dear"
+
+
 @pytest.mark.parametrize("second", ["failing", "task:1"])
 def test_a_completed_task_of_an_ended_deployment_runs_again_only_if_it_has_changed(
     scene: Scene, second: str
