@@ -93,11 +93,13 @@ class BackupSettingsResponse(BackupStatusResponse):
     left_behind: str = Field(
         "",
         alias="LeftBehind",
-        description="What people can no longer restore, because the repository is another.",
+        description="The backups that people can no longer restore, because the repository is another.",
     )
 
 
 class BackupRemoveResponse(BackupStatusResponse):
     """The state after the end of the backups."""
 
-    left_behind: str = Field("", alias="LeftBehind", description="What people can no longer restore.")
+    left_behind: str = Field(
+        "", alias="LeftBehind", description="The backups that people can no longer restore."
+    )

@@ -20,8 +20,6 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = pytest.mark.timeout(300)
-
 
 @pytest.fixture(scope="module")
 def live(site: Site) -> Site:

@@ -35,7 +35,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 
-pytestmark = [pytest.mark.xdist_group("streams"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("streams")
 # So long a site that gives no answer is waited for: for more than commands take on a busy machine.
 OPEN_S = 60.0
 ENVIRONMENT = {

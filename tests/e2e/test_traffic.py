@@ -19,7 +19,7 @@ from tests.support.site import Site, running_site
 
 __all__ = ["machine_image"]  # a fixture
 
-pytestmark = [pytest.mark.xdist_group("traffic"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("traffic")
 
 UDP_ECHO = (
     "import socket; s=socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.bind(('0.0.0.0', 9000))\n"

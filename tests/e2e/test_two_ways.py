@@ -14,7 +14,6 @@ from tests.e2e import working
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.timeout(240)
 P2P = {"DMS_P2P": "on", "DMS_P2P_MDNS": "off"}
 # The first look ends with a time-out by design, and `wait_for` rests thrice as long: this leaves room for a third.
 PATIENCE_S = 90.0

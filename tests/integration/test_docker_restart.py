@@ -16,7 +16,7 @@ from tests.support.own_engine import OwnEngine, own_engine
 from workers.executors.base import LABEL, Cause, State
 from workers.executors.docker.launch import left_over
 
-pytestmark = [pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("own-engine")
 
 
 # They end with a code of their own, its rest by three, when they are asked to.

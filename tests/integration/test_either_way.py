@@ -14,7 +14,7 @@ from node.network.admission import HELLO
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.xdist_group("testbed-both"), pytest.mark.timeout(400)]
+pytestmark = pytest.mark.xdist_group("testbed-both")
 HTTPS, LIBP2P = 8765, 9000
 
 

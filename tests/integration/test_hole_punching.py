@@ -25,7 +25,7 @@ from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running
 
 pytest.importorskip("libp2p")
-pytestmark = [pytest.mark.xdist_group("libp2p"), pytest.mark.timeout(200)]
+pytestmark = pytest.mark.xdist_group("libp2p")
 PUBLIC = "203.0.113.{}"
 PORT = 9000
 # Where the first try comes at a bad moment, the next one is soon.

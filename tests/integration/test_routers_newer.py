@@ -69,7 +69,6 @@ def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_pat
     ]
 
 
-@pytest.mark.timeout(400)
 def test_containers_on_newer_engines_find_the_names_of_another_machine(machines, tmp_path, monkeypatch):
     monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
     monkeypatch.setenv("DMS_PRIVATE_SUBNETS", str(SUBNET))

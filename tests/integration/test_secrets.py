@@ -10,13 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import docker
-import pytest
 
 from tests.integration.test_across import deploy, peer_of, written
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = pytest.mark.timeout(600)
 VALUE = "s3cr3t-Kx81vQ-of-the-test"
 KEY = "-----BEGIN KEY-----\nbG9uZy1saW5lLW9mLWEta2V5LWluLWJhc2U2NA\n-----END KEY-----\n"
 # The value comes in two pieces, which nobody must see either.

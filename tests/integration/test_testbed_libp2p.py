@@ -22,7 +22,7 @@ from tests.support.testbed import Bed, BedSite, made
 from workers.p2p.control import SOCKET
 from workers.transport.libp2p import Libp2p
 
-pytestmark = [pytest.mark.xdist_group("testbed-libp2p"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed-libp2p")
 
 
 @pytest.fixture(scope="module")

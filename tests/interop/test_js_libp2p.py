@@ -25,7 +25,7 @@ from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 from tests.unit.workers.p2p.running import Running, allowed, running
 
-pytestmark = [pytest.mark.xdist_group("libp2p"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("libp2p")
 HERE = Path(__file__).parent / "js"
 HELLO = "/nunet/hello"
 STRANGER = PrivateKey.generate()

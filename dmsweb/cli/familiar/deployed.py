@@ -1,4 +1,4 @@
-"""What `compose up` and `compose run` have to know about the deployment that the project has already."""
+"""Reads what `compose up` and `compose run` need of the deployment that the project has already."""
 
 from __future__ import annotations
 
