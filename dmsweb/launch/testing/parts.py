@@ -23,6 +23,7 @@ class Part:
     """A part of `.ci/release`. `modules` has patterns of paths below `tests/`.
 
     A part with a `database` or an `engine` repeats tests of other runs with that one.
+    `sites`: so many run in each of its tests, which leaves room for fewer of them at once.
     """
 
     name: str
@@ -30,6 +31,7 @@ class Part:
     modules: Sequence[str]
     database: str = "sqlite"
     engine: str | None = None
+    sites: int = 1
 
     @property
     def repeats(self) -> bool:

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.environment import say
 from dmsweb.launch.testing.parts import Part
-from dmsweb.launch.testing.run import run_tests
+from dmsweb.launch.testing.run import processes_for, run_tests
 
 ROW = "{:<14}{:>8}{:>8}{:>9}{:>9}  {}"
 
@@ -53,6 +53,8 @@ def _run(part: Part, arguments: Sequence[str]) -> Outcome:
     with tempfile.TemporaryDirectory(prefix="dms-part-") as folder:
         report = Path(folder, "report.xml")
         own = [f"--part={part.name}", f"--junit-xml={report}"]
+        if part.sites > 1:
+            own += ["-n", str(processes_for(part.sites))]
         try:
             code = run_tests([*own, *arguments], (part.database,), long=True, engine=part.engine)
         except Refusal as refusal:  # a newer engine needs root, and the other parts may not

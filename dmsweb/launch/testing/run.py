@@ -128,14 +128,21 @@ def set_up() -> None:
     assets(say)
 
 
-def command(arguments: Sequence[str]) -> list[str]:
-    """Return pytest's command line. Its processes get groups of tests in the order of `tests.support.selection`.
+def processes_for(sites: int) -> int:
+    """Return how many tests run at once if each has so many sites.
 
-    There is one process more than processors, because many tests wait.
+    There is one more than processors, because many tests wait. With more than three sites for each processor, the
+    sites take each other for lost.
     """
+    processors = os.cpu_count() or 1
+    return max(1, min(WORKERS_MAX, processors + 1, 3 * processors // sites))
+
+
+def command(arguments: Sequence[str]) -> list[str]:
+    """Return pytest's command line. Its processes get groups of tests in the order of `tests.support.selection`."""
     spread = ["--dist", "loadgroup", "--no-loadscope-reorder"]
     if any(argument.startswith(("-p no:xdist", "--pdb")) for argument in arguments):
         spread = []
     elif not any(argument.startswith(("-n", "--numprocesses")) for argument in arguments):
-        spread = ["-n", str(min(WORKERS_MAX, (os.cpu_count() or 1) + 1)), *spread]
+        spread = ["-n", str(processes_for(sites=1)), *spread]
     return [sys.executable, "-m", "pytest", "-q", *spread, *arguments]

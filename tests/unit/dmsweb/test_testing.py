@@ -26,6 +26,12 @@ def test_pytest_runs_in_several_processes_unless_told_otherwise() -> None:
     assert "loadgroup" not in command(["--pdb"])
 
 
+@pytest.mark.parametrize(("processors", "sites", "expected"), [(2, 1, 3), (2, 3, 2), (1, 4, 1)])
+def test_fewer_tests_run_at_once_if_each_has_several_sites(monkeypatch, processors, sites, expected) -> None:
+    monkeypatch.setattr(os, "cpu_count", lambda: processors)
+    assert run.processes_for(sites) == expected
+
+
 @pytest.mark.xdist_group("together")
 def test_groups_are_kept_together(request: pytest.FixtureRequest) -> None:
     """The scheduler reads a test's group from its id; a pytest that loses it spreads what is dear over all workers."""
