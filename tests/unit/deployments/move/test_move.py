@@ -9,8 +9,13 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance, locked
+from deployments.engine.facts import Unplaced
+from deployments.engine.observe import observe
+from deployments.engine.plan import GoBack
+from deployments.engine.rules.updating import judge
 from deployments.engine.update.changes import update_cancel
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
 from deployments.models import Deployment, Transfer, VolumeBackup
@@ -133,6 +138,20 @@ def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: b
     played(row)
     assert places(row) == {"db": here, "web": here} and volumes() == {here}
     assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason
+
+
+def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: Node) -> None:
+    row, _ = shop(here), another()
+    deployment_move(row, row.owner, "there", (), now=timezone.now(), deadline_s=1200)
+    played(row)
+    row.refresh_from_db()
+    silence = Unplaced(("here",), ({"check": "answer", "message": "there did not answer"},))
+
+    def given_up(after_s: float) -> bool:
+        now = timezone.now() + timedelta(seconds=after_s)
+        return any(isinstance(action, GoBack) for action in judge(observe(row, now, silence), now))
+
+    assert (given_up(2 * NUMBERS.update_silence_s), given_up(1201)) == (False, True)
 
 
 def test_a_move_whose_work_has_failed_meanwhile_is_not_called_done(here: Node) -> None:
