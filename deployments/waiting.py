@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from django.db.models import Q
 
 from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.ensemble.secrets import variables_with
 from deployments.models import Allocation, Array, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.versions import only
@@ -69,9 +70,7 @@ def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
     whose = Q() if owners is None else Q(owner__in=list(owners))
     for schedule in Schedule.objects.filter(whose).defer("source").order_by("created_at"):
         if ensemble := ensemble_of(schedule.ensemble) if schedule.ensemble else _followed(schedule):
-            service = schedule.one_off.get("Service")
-            own = [name for name, spec in ensemble.allocations.items() if service in (name, spec.service)]
-            yield Planned(schedule, only(ensemble, own) if own else ensemble)
+            yield Planned(schedule, _for_command(schedule, ensemble) if schedule.one_off else ensemble)
     for array in Array.objects.filter(whose, state=states.ArrayState.RUNNING).order_by("created_at"):
         yield Planned(array, ensemble_of(array.ensemble))
     for row in (
@@ -79,6 +78,19 @@ def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
     ):
         assert row.update is not None
         yield from (Planned(row, ensemble_in(key)) for key in {row.version_id, row.update.previous_id})
+
+
+def _for_command(schedule: Schedule, ensemble: Ensemble) -> Ensemble:
+    """Return the service as which a schedule runs its command, with the further variables of that command."""
+    service, more = schedule.one_off["Service"], schedule.one_off.get("Environment") or ()
+    own = only(
+        ensemble, [name for name, spec in ensemble.allocations.items() if service in (name, spec.service)]
+    )
+    specs = {
+        name: spec.with_params({**spec.execution.params, **variables_with(spec.execution.params, more)})
+        for name, spec in own.allocations.items()
+    }
+    return replace(own, allocations=specs)
 
 
 def _followed(schedule: Schedule) -> Ensemble | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
@@ -47,6 +47,21 @@ def texts_in(params: Mapping[str, Any]) -> set[str]:
     found = {name for item in params.get(VARIABLES) or () for name in SECRET.findall(str(item))}
     login = params.get(LOGIN)
     return found | ({str(login[MEMBER])} if isinstance(login, Mapping) and login.get(MEMBER) else set())
+
+
+def variables_with(params: Mapping[str, Any], given: Sequence[str]) -> dict[str, list[str]]:
+    """Return the plain variables and those with secrets. The given ones take the place of the execution's."""
+    names = {one.partition("=")[0] for one in given}
+    found = {
+        key: [one for one in params.get(key) or () if one.partition("=")[0] not in names]
+        for key in ("environment", VARIABLES)
+    }
+    for one in given:
+        if SECRET.search(one):
+            found[VARIABLES].append(one)
+        else:
+            found["environment"].append(unescape(one))
+    return found
 
 
 def filled(params: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -13,8 +13,7 @@ from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.networks import IN_NETWORKS, OWN
 from deployments.ensemble.members.starting import PRE_START, PRE_STOP, TTY
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, NodeSpec
-from deployments.ensemble.secrets import VARIABLES
-from deployments.ensemble.text.placeholders import SECRET, unescape
+from deployments.ensemble.secrets import variables_with
 
 # The key in the metadata of a one-off whose value is the id of the other deployment.
 RUN_OF: Final = "run_of"
@@ -73,7 +72,7 @@ def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: s
     """Return the ensemble of a one-off in the networks of the deployment `of`, on the node `peer`. Each may be ""."""
     name = f"{spec.service[:_NAME_LENGTH]}-run"
     params = {key: value for key, value in spec.execution.params.items() if key not in _LEFT_OUT}
-    params |= _variables(params, command.environment)
+    params |= variables_with(params, command.environment)
     if networks := params.get(IN_NETWORKS):
         params[IN_NETWORKS] = [{key: one[key] for key in one if key not in OWN} for one in networks]
     if command.entrypoint:
@@ -108,18 +107,3 @@ def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: s
         egress=ensemble.egress,
         metadata={RUN_OF: of} if of else {},
     )
-
-
-def _variables(params: dict[str, Any], given: Sequence[str]) -> dict[str, list[str]]:
-    """Return the plain variables and those with secrets. The given ones take the place of the service's."""
-    names = {one.partition("=")[0] for one in given}
-    found = {
-        key: [one for one in params.get(key) or () if one.partition("=")[0] not in names]
-        for key in ("environment", VARIABLES)
-    }
-    for one in given:
-        if SECRET.search(one):
-            found[VARIABLES].append(one)
-        else:
-            found["environment"].append(unescape(one))
-    return found
