@@ -10,6 +10,7 @@ import traceback
 import unittest
 from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -35,6 +36,7 @@ CHECKS = [
     checks.response_schema_conformance,
 ]
 SEED = int(os.environ.get("DMS_API_SEED", "1"))
+SLICES = 24
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
     "string": [
@@ -120,9 +122,20 @@ def _quoted(text: str) -> str:
     return quote(text, safe="", errors="surrogatepass")
 
 
-@pytest.fixture(scope="module")
-def operations() -> list[Any]:
+@cache
+def all_operations() -> list[Any]:
     return [found.ok() for found in schemathesis.openapi.from_dict(DOCUMENT).get_all_operations()]
+
+
+@pytest.fixture
+def operations() -> list[Any]:
+    return all_operations()
+
+
+@pytest.fixture(params=range(SLICES))
+def some_operations(request: pytest.FixtureRequest) -> list[Any]:
+    """A slice of the operations, so that the processes of a run share a long test."""
+    return all_operations()[request.param :: SLICES]
 
 
 @pytest.fixture
@@ -192,10 +205,9 @@ def test_requests_that_once_failed_the_site_are_answered(judge: Judge, operation
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
-def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, operations: list[Any]) -> None:
+def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, some_operations: list[Any]) -> None:
     asked = []
-    for operation in operations:
+    for operation in some_operations:
         keys, (query, body) = judge.keys(operation), described(operation)
         base = judge.real(operation, least(body))
         asked += [(operation, {name: edge}, {}, base) for name in keys for edge in EDGES["string"]]
@@ -207,15 +219,17 @@ def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, operatio
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mode", list(GenerationMode))
 def test_no_generated_request_fails_the_site(
-    judge: Judge, operations: list[Any], mode: GenerationMode
+    judge: Judge, some_operations: list[Any], mode: GenerationMode
 ) -> None:
-    for operation in operations:
+    for operation in some_operations:
         _generate(judge, operation, mode)
     assert judge.told() == "", judge.told()
-    assert len({label for label, _ in judge.statuses}) > len(operations) * 0.9
+    with_members = {
+        one.label for one in some_operations if any(schema.get("properties") for schema in described(one))
+    }
+    assert with_members <= {label for label, _ in judge.statuses}
 
 
 def _generate(judge: Judge, operation: Any, mode: GenerationMode) -> None:
