@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from capabilities.models import Identity
+from capabilities.rules.product import DMS
 from deployments.change.scale import scaled
 from deployments.change.selectors import version_before, version_get
 from deployments.change.services import Change, change_of
@@ -49,12 +50,13 @@ def rollback_notes(change: Change) -> list[str]:
     assert change.restores is not None
     if change.difference and _only_scaled(version_get(deployment, change.restores), deployment.version):
         notes.append(
-            "this undoes only a change of the copies; --keep-copies goes back to the release before, and keeps them"
+            "this undoes only a change of the copies; "
+            f"to go back to the release before and keep them: {DMS} rollback --keep-copies"
         )
     if again := sorted(_completed(deployment, change.ensemble).intersection(change.difference.starting)):
         notes.append(
             f"{', '.join(again)} has completed, and runs again as version {change.restores} had it; "
-            "--skip-tasks leaves it alone"
+            f"to leave it alone: {DMS} rollback --skip-tasks"
         )
     return [*notes, "going back does not undo what was written to volumes"]
 
