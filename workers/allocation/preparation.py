@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.names import copies_of
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
@@ -36,15 +37,15 @@ def _of_predecessor(attempt: Allocation, request: ExecutionRequest) -> dict[str,
     """Return the fields in which an instance of an update notes what only this node knows of the one before."""
     if attempt.deployment.running_at is None:
         return {}
-    rows = attempt.deployment.allocations.filter(name=attempt.name, node=attempt.node_id)
-    before = rows.filter(status=Allocation.Status.RUNNING).first()
-    if before is None:
-        return {"open_before": []}
-    same = before.executor == attempt.executor
+    running = attempt.deployment.allocations.filter(node=attempt.node_id, status=Allocation.Status.RUNNING)
+    before = running.filter(name=attempt.name).first()
+    # A further copy opens the ports of the others. The members of a group have different tasks.
+    like = before or (None if attempt.workload.group else running.filter(copies_of(attempt)).first())
     executor = executor_of(attempt)
-    found: dict[str, object] = {
-        "open_before": sorted((executor.listening(before.execution_id) if same else ()) or ())
-    }
+    ports = executor.listening(like.execution_id) if like and like.executor == attempt.executor else None
+    found: dict[str, object] = {"open_before": sorted(ports or ())}
+    if before is None:
+        return found
     order = (attempt.workload.update or UpdateSpec()).order
     shares = order != START_FIRST and any(volume.unnamed for volume in before.workload.volumes)
     if attempt.name not in attempt.in_way and (gap := ONE_WRITER if shares else executor.gap(request)):

@@ -75,7 +75,11 @@ def hands_over(allocation: Allocation) -> bool:
         return False
     if not allocation.current and allocation.up_at is None:
         return False  # it has served nobody
-    service = allocation.workload.service
-    kin = Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)
-    others = Allocation.objects.filter(kin, ~STOPPING, deployment=allocation.deployment_id)
+    others = Allocation.objects.filter(copies_of(allocation), ~STOPPING, deployment=allocation.deployment_id)
     return others.filter(status=Status.RUNNING).exists()
+
+
+def copies_of(allocation: Allocation) -> Q:
+    """Return the filter for the instances of its deployment that belong to the same service."""
+    service = allocation.workload.service
+    return Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)
