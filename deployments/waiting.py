@@ -68,10 +68,16 @@ class Planned:
 def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
     """Yield what will run later: schedules, also paused ones, arrays, services with hours, both sides of updates."""
     whose = Q() if owners is None else Q(owner__in=list(owners))
-    for schedule in Schedule.objects.filter(whose).defer("source").order_by("created_at"):
+    for schedule in (
+        Schedule.objects.filter(whose).select_related("owner").defer("source").order_by("created_at")
+    ):
         if ensemble := ensemble_of(schedule.ensemble) if schedule.ensemble else _followed(schedule):
             yield Planned(schedule, _for_command(schedule, ensemble) if schedule.one_off else ensemble)
-    for array in Array.objects.filter(whose, state=states.ArrayState.RUNNING).order_by("created_at"):
+    for array in (
+        Array.objects.filter(whose, state=states.ArrayState.RUNNING)
+        .select_related("owner")
+        .order_by("created_at")
+    ):
         yield Planned(array, ensemble_of(array.ensemble))
     for row in (
         Deployment.objects.filter(whose, update__isnull=False).select_related("update").order_by("created_at")

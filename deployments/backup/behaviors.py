@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.backup import messages, selectors, services
@@ -20,7 +19,7 @@ from deployments.volume.behaviors import volume_meant
 from deployments.volume.messages import VolumeInfoRequest
 from node.actors.registry import Call, behavior
 from node.backup.models import Snapshot
-from node.backup.selectors import sees_all_backups
+from node.backup.selectors import decides_on
 from node.models import Volume
 from node.peers.services.remote_nodes import machine_named
 
@@ -125,11 +124,6 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
         new_path=request.new_path,
     )
     return copy_item(transfer)
-
-
-def decides_on(identity: Identity, volume: Volume) -> bool:
-    """Say whether the backups of a volume are this identity's business. A share does not make them so."""
-    return volume.owner_id == identity.pk or sees_all_backups(identity)
 
 
 def _own(call: Call, request: VolumeInfoRequest) -> Volume:

@@ -18,7 +18,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, decides_on, state_of
+from deployments.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, state_of
 from deployments.backup.selectors import snapshots_of, snapshots_visible_to
 from deployments.backup.services import path_in_snapshot
 from deployments.rules.states import TRANSFER_OPEN
@@ -27,7 +27,7 @@ from deployments.transfer.selectors import transfers_visible_to
 from deployments.transfer.services import volume_at
 from deployments.volume.selectors import volumes_visible_to
 from node.backup.models import Snapshot
-from node.backup.selectors import repository
+from node.backup.selectors import decides_on, repository
 from node.models import Node, Volume
 from node.pages.requests import demand, invoke, refusals_told
 from node.pages.stored import stored_page

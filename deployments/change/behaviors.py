@@ -170,10 +170,14 @@ def planned(change: Change) -> messages.ChangePlanResponse:
         notes.append(f"{deployment.name} has ended, and starts again")
     elif change.difference and (course := selectors.course_of(deployment)):
         notes.append(f"this ends the update to version {course.version}, which is {course.state}")
-    known = {"id": deployment.pk, "base": base, "stays": what_stays(change), "notes": notes}
-    return _answer(deployment.name, outlook_of(change)).model_copy(
-        update=known | {"second_writer": bool(writers)}
-    )
+    known = {
+        "id": deployment.pk,
+        "base": base,
+        "stays": what_stays(change),
+        "notes": notes,
+        "second_writer": bool(writers),
+    }
+    return _answer(deployment.name, outlook_of(change)).model_copy(update=known)
 
 
 def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:

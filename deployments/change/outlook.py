@@ -17,13 +17,13 @@ from deployments.consent.rules import Machines, Stranger
 from deployments.engine.fitting import fit_of
 from deployments.ensemble import Parsed
 from deployments.ensemble.model import Ensemble
-from deployments.models import Deployment
-from deployments.plan.services import Plan, plan
+from deployments.plan.services import plan
 from deployments.price.services import (
     AGREE,
     demand_within,
     limit_of,
     owners_limit,
+    plan_for,
     price_in,
     prices_of,
     question_about,
@@ -92,7 +92,7 @@ def outlook_of(change: Change) -> Outlook:
             for name, bid in fit.bids.items()
         }
     elif fits:
-        made = _planned(deployment, ensemble)
+        made = plan_for(deployment, Given(Parsed(ensemble), ""))
         fits, reasons, consent = made.placeable and not made.consent, made.reasons, tuple(made.consent)
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
     after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
@@ -101,20 +101,6 @@ def outlook_of(change: Change) -> Outlook:
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
     found = with_gaps(found, ensemble, gaps) if running else found
     return Outlook(found, fits, tuple(reasons), before, after, ask, consent)
-
-
-def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:
-    node = deployment.orchestrator
-    return plan(
-        owner=deployment.owner,
-        node=node,
-        ensemble=Given(Parsed(ensemble), ""),
-        usage=usage_of(node),
-        name=deployment.name,
-        replace_same=deployment.status not in states.TERMINAL,
-        machines=Machines(deployment.machines),
-        team=deployment.team,
-    )
 
 
 def demand_price_agreed(change: Change, *, agreed: bool) -> None:

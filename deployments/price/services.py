@@ -18,6 +18,7 @@ from deployments.ensemble.standby import standby_name
 from deployments.models import Bid, Contract, Deployment, PriceLimit
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.plan.services import Plan, plan
+from deployments.rules.states import TERMINAL
 from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from node.capability.rules.money import ABOVE_LIMIT, Money, Rates, Total, Unclear, money_or_none
@@ -180,20 +181,25 @@ def demand_agreement_to_move(
     own, owners = None if agreed else limit_of(mover), owners_limit(deployment, mover)
     if own is None and owners is None:
         return
-    node = deployment.orchestrator
-    made = plan(
-        owner=deployment.owner,
-        node=node,
-        ensemble=there,
-        usage=usage_of(node),
-        name=deployment.name,
-        replace_same=True,
-        machines=Machines(deployment.machines),
-        team=deployment.team,
-    )
+    made = plan_for(deployment, there)
     demand_within(owners, deployment, made.price if made.placeable else None, total_of(deployment))
     if why := question_about(own, made).why:
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
+
+
+def plan_for(deployment: Deployment, ensemble: Mapping[str, Any] | Given) -> Plan:
+    """Plan an ensemble in the place of a deployment: with the owner, the team and the machines of that."""
+    node = deployment.orchestrator
+    return plan(
+        owner=deployment.owner,
+        node=node,
+        ensemble=ensemble,
+        usage=usage_of(node),
+        name=deployment.name,
+        replace_same=deployment.status not in TERMINAL,
+        machines=Machines(deployment.machines),
+        team=deployment.team,
+    )
 
 
 def owners_limit(deployment: Deployment, actor: Identity) -> Money | None:

@@ -14,7 +14,7 @@ from capabilities.services import sees_all
 from deployments.volume.remote.selectors import only_listed
 from deployments.volume.selectors import disk_quota, mounts_of, users_seen, volume_refused, volumes_visible_to
 from node.actors import invocation
-from node.backup.selectors import sees_all_backups
+from node.backup.selectors import decides_on
 from node.models import Volume
 from node.pages.requests import demand, invoke, refusals_told
 from node.pages.stored import stored_page
@@ -82,7 +82,7 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         and not listed
         and not (volume.missing_at or volume.incoming_at),
         "only_listed": listed,
-        "own": volume.owner_id == identity.pk or sees_all_backups(identity),
+        "own": decides_on(identity, volume),
         "backup": volume.snapshots.first(),
         "people": _people(volume) if decides and volume.node.site else (),
     }

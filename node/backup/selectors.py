@@ -16,6 +16,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, sees_all
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.location import Location
+from node.models import Volume
 from node.pages.rules.formats import count
 from node.periodic.rules import Recurrence
 
@@ -26,6 +27,11 @@ SET: Final = "/dms/backup/set"
 def sees_all_backups(identity: Identity) -> bool:
     """Say whether other people's backups are open to somebody. Whoever chooses the repository can read them anyway."""
     return sees_all(identity) and authorize(identity, SET).allowed
+
+
+def decides_on(identity: Identity, volume: Volume) -> bool:
+    """Say whether the backups of a volume are this identity's business. A share does not make them so."""
+    return volume.owner_id == identity.pk or sees_all_backups(identity)
 
 
 def repository() -> BackupRepository | None:

@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import encoding_of, text_in
 
 MAX_BYTES: Final = 16 << 20
+TEXT_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
 
 
 def read_text(name: str | Path, *, max_bytes: int = MAX_BYTES, hint: str = "") -> str:

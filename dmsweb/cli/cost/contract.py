@@ -17,7 +17,7 @@ from deployments.cost.rules.contract import short
 from deployments.cost.rules.terms import FEE_PATTERN, NS, RESOURCE_FEES, Model, PaymentPeriod, TimeUnit
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.reading import read_text
+from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from node.pages.rules.formats import span
 
@@ -109,7 +109,7 @@ def _show(session: Session, one: Mapping[str, Any]) -> None:
 )
 @click.option(
     "--file",
-    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    type=TEXT_FILE,
     help="Take all terms from this JSON, in the original's form.",
 )
 def new(session: Session, file: str | None, **given: Any) -> None:

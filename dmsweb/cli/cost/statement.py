@@ -27,7 +27,7 @@ from deployments.cost.rules.lines import (
 from deployments.cost.rules.papers import Deed
 from deployments.cost.rules.statement import SignedStatement
 from dmsweb.cli.common.output import Output, moment, table
-from dmsweb.cli.common.reading import read_text
+from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from node.pages.rules.spreadsheets import comma_separated
 from node.pages.rules.states import STATES
@@ -177,7 +177,7 @@ def _tell(out: Output, paper: SignedStatement) -> None:
     help="Check the signatures and the sums in the file of a statement; needs no site.",
     group=statement,
 )
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.argument("file", type=TEXT_FILE)
 def verify(session: Session, file: str) -> None:
     """Check a file that `show --signed` or the page has given."""
     try:

@@ -14,14 +14,13 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
-from dmsweb.cli.common.reading import read_text
+from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 STATUS: Final = "/dms/backup/status"
 LOOK_S: Final = 0.5
 SET_TIMEOUT_S: Final = 120.0
-FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
 KEEP: Final = click.IntRange(0, 1000)
 
 backups = verbs("backups", help="Back up the site and its volumes on a schedule, and prove the backups.")
@@ -34,9 +33,11 @@ def admission_options(command: Command) -> Command:
         click.option(
             "--host-key", metavar="KEY", help="For SFTP: the server's public key, or a file with it."
         ),
-        click.option("--ssh-key", type=FILE, help="For SFTP: a private key without a passphrase."),
+        click.option("--ssh-key", type=TEXT_FILE, help="For SFTP: a private key without a passphrase."),
         click.option("--region", metavar="NAME", help="For S3, if the server needs one."),
-        click.option("--key-file", type=FILE, help="File with the repository's key; - is standard input."),
+        click.option(
+            "--key-file", type=TEXT_FILE, help="File with the repository's key; - is standard input."
+        ),
     ):
         command = option(command)
     return command
