@@ -49,6 +49,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "cancel": Page("Cancel the update", "deployment", of_deployment=True),
     "backups": Page("Backups", "backups"),
     "restore": None,
+    "rollback": None,  # hints name its options, which no page has
     "promote": Page("Promote", "deployment", of_deployment=True),
     "hook": Page("Hook", "deployment-settings", of_deployment=True),
     "publish": Page("Publish", "deployment-settings", of_deployment=True),
