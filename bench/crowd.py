@@ -156,7 +156,7 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
 
     from deployments.array.rules.tasks import Tasks
     from deployments.array.services import Options, array_submit
-    from deployments.submit import read_given
+    from deployments.given import read_given
     from node.wake import unsent
 
     one = tree(0)["allocations"]["part0"] | {"type": "task"}

@@ -14,19 +14,18 @@ from pydantic import Field
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
-from deployments import messages, outside
+from deployments import gate, messages, outside
 from deployments.allocation.selectors import current, silent_places
 from deployments.consent.rules import Machines
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.ensemble.graph import tasks_between
+from deployments.given import read_given
 from deployments.logs.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_coming
 from deployments.open.selectors import publications, publications_of
-from deployments.plan.consent import demand_consent
-from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
 from deployments.remote.services.parts import parts_ask_end
 from deployments.rules import states
@@ -42,7 +41,7 @@ from deployments.services.succession import successors_of
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from deployments.sharing.teams import demand_owner, own_team, team_set
-from deployments.submit import deployment_submit, name_of, read_given, warnings_before
+from deployments.submit import deployment_submit, warnings_before
 from deployments.version.hours import rest_end
 from deployments.version.selectors import ensemble_in
 from node.actors.registry import Call, behavior
@@ -70,13 +69,18 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         # The original has no member for the deadline: it uses the message's expiry.
         deadline_s = (call.expires_at - call.now).total_seconds()
     given = read_given(request.ensemble, strict=request.strict)
-    replaces = name_of(given.parsed.required(), request.name) if request.replace else ""
     machines = Machines.meant(request.machines, call.source)
     team = own_team(call.invoker, request.team, call.path) if request.team else None
-    demand_consent(call.invoker, call.node, given, request, machines=machines, team=team)
-    demand_agreement(
-        call.invoker, call.node, given, agreed=request.agreed, replaces=replaces, machines=machines, team=team
+    work = gate.Work(
+        owner=call.invoker,
+        node=call.node,
+        ensemble=given.parsed.required(),
+        name=request.name,
+        machines=machines,
+        team=team,
+        replaces=request.replace,
     )
+    gate.ask(work, agreed=request.agreed, queue=request.queue)
     deployment = deployment_submit(
         owner=call.invoker,
         node=call.node,
@@ -353,7 +357,7 @@ def deployment_started(
     rows = [allocation_of(deployment, name) for name in request.allocation_names]
     actor, name = call.invoker.did, call.invoker.name
     if deployment.status in states.TERMINAL:
-        demand_agreement_again(call.invoker, deployment, agreed=request.agreed)
+        gate.ask_price(gate.Work.of(deployment), call.invoker, agreed=request.agreed)
         keys = [row.pk for row in rows]
         started = deployment_start(
             deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, actor=actor, name=name

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import uuid
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -19,76 +17,40 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.bids.rules.request import PARTS_SINCE
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.consent.rules import Machines
 from deployments.content.services import pulled
-from deployments.cost.services.budgets import demand_budget
 from deployments.cost.services.cover import demand_contracts, demand_room_under
-from deployments.ensemble import Parsed, Problem, parse, parse_document
+from deployments.ensemble import Parsed, Problem
 from deployments.ensemble.copies import writer_warnings
-from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.ensemble.standby import data_warnings
 from deployments.files.services import demand_bundles
-from deployments.image.services import with_images
+from deployments.given import Given, completed, read_given, with_runtime
 from deployments.models import Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
-from deployments.quota.services import enforce, limits_of
 from deployments.rights.rules import MAY_BE_TIGHT, feels_rights
 from deployments.rights.services import rights_on, tight_warnings
-from deployments.rules.confinement import allowances_needed
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
 from deployments.rules.names import name_checked
 from deployments.rules.names import name_of as name_of
-from deployments.secret.services import demand_secrets, with_logins
-from deployments.services.confinement import refuse_forbidden
+from deployments.secret.services import demand_secrets
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.version.hours import hours_follow
 from deployments.version.services import version_create
 from deployments.volume.places import request_for
-from deployments.volume.services import refuse_second_writer, volumes_adopted
+from deployments.volume.services import refuse_second_writer
 from deployments.volume.told import volumes_told
 from node.machine.rules.succession import Predecessors
 from node.models import Node, Peer
-from node.peers.services.host import host_up
 from node.wake import wake
-
-
-@dataclass(frozen=True, slots=True)
-class Given:
-    """A submitted ensemble: the result of parsing it, and its text."""
-
-    parsed: Parsed
-    text: str
-
-
-def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Given:
-    """Parse an ensemble; raise Refusal `invalid_ensemble` with all errors and their lines.
-
-    With `strict`, raise Refusal `warnings` if there are any warnings.
-    """
-    if isinstance(ensemble, str):
-        given = Given(parse(ensemble), ensemble)
-    else:
-        text = json.dumps(ensemble, ensure_ascii=False, indent=2)
-        # An object with only V1 comes from a parser. Any other was written by a person: report lines and placeholders.
-        given = Given(parse_document(ensemble) if set(ensemble) == {"V1"} else parse(text), text)
-    given.parsed.required()
-    if strict:
-        given.parsed.strictly()
-    return given
-
-
-def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
-    """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
-    config = with_images(owner, with_logins(owner, ensemble))
-    return bound_runtime(owner, volumes_adopted(owner, config))
 
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
@@ -100,8 +62,7 @@ def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
             status=422,
             hint=f"{DMS} deploy makes a schedule of it, as /dms/node/deployment/schedule/set does",
         )
-    if allowances_needed(ensemble_document(ensemble)) and not _others_asked(owner, ensemble):
-        refuse_forbidden(ensemble, node, owner)
+    gate.demand_allowances(gate.Work(owner=owner, node=node, ensemble=ensemble))
     demand_bundles(owner, ensemble)
     demand_secrets(owner, ensemble)
     demand_contracts(ensemble.contracts, timezone.now())
@@ -148,7 +109,6 @@ def deployment_submit(
     config = with_runtime(given.parsed.required(), max_runtime_s)
     config, bounded = completed(owner, config)
     refuse_unready(owner, node, config)
-    demand_budget(owner, team.pk if team else None, machines, now)
     config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
     wait_s = queue_seconds(queue_s) if queue else None
@@ -162,13 +122,8 @@ def deployment_submit(
     with transaction.atomic():
         before = predecessors_take(owner, called) if replace_same else []
         predecessors = [old.pk for old in before]
-        enforce(
-            owner,
-            demand,
-            succeeds=called,
-            predecessors=predecessors,
-            running_time_s=config.max_runtime_s or None,
-        )
+        work = gate.Work(owner=owner, node=node, ensemble=config, name=called, machines=machines, team=team)
+        gate.admit(work, now, predecessors=predecessors)
         if not any(spec.peer for spec in config.nodes.values()):
             dids = {one.did for one in config.contracts.values()}
             demand_room_under(dids, demand.parts, Predecessors(frozenset(predecessors)), empty=queue)
@@ -210,7 +165,7 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     """Return the warnings about an ensemble that has not been placed yet."""
     config = given.parsed.required()
     found = [*given.parsed.doubts, *writer_warnings(config)]
-    if len(config.nodes) > 1 and _others_asked(owner, config) and not _all_connect():
+    if len(config.nodes) > 1 and gate.others_asked(owner, config) and not _all_connect():
         found.append(MAY_BE_APART)
     if any(map(feels_rights, config.allocations.values())):
         found += tight_warnings(
@@ -227,29 +182,6 @@ def _all_connect() -> bool:
     engines = nodes.values_list("router_engine", flat=True)
     peers = Peer.objects.filter(blocked_at=None).only("version")
     return can_connect(list(engines)) and all(peer.reaches(PARTS_SINCE) for peer in peers)
-
-
-def _others_asked(owner: Identity, config: Ensemble) -> bool:
-    """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
-    asked, silent = sites_to_ask(request_for(owner, config, name_of(config)))
-    return bool(asked or (silent and host_up())) or Node.objects.count() > 1
-
-
-def with_runtime(config: Ensemble, max_runtime_s: float | None) -> Ensemble:
-    """Return the ensemble with this `max_runtime`, unless its own is shorter."""
-    if max_runtime_s is None:
-        return config
-    asked_ns = max(1, int(max_runtime_s * 10**9))
-    return replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
-
-
-def bound_runtime(owner: Identity, config: Ensemble) -> tuple[Ensemble, list[str]]:
-    """Return the ensemble, with the owner's quota as `max_runtime` if it has none, and notices about that."""
-    limit = limits_of(owner)[0].running_time_s
-    if limit is None or config.max_runtime_ns:
-        return config, []
-    text = f"max_runtime: {limit} s, the quota of running time"
-    return replace(config, max_runtime_ns=limit * 10**9), [text]
 
 
 def queue_seconds(requested: float | None) -> float:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
+from deployments import gate
 from deployments.array import messages
 from deployments.array.feeding import NEW, demand_price
 from deployments.array.rules.tasks import Tasks
@@ -22,13 +23,10 @@ from deployments.array.services import (
 )
 from deployments.consent.rules import Machines
 from deployments.ensemble.document import ensemble_of
-from deployments.messages import NewDeploymentRequest
+from deployments.given import read_given
 from deployments.models import Allocation, Array, ArrayTask
-from deployments.plan.consent import demand_consent
-from deployments.price.services import demand_agreement
 from deployments.rules.states import ArrayState, TaskState
 from deployments.sharing.teams import own_team
-from deployments.submit import read_given
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import public_id
 
@@ -46,12 +44,11 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     given = read_given(request.ensemble)
     machines = Machines.meant(request.machines, call.source)
     team = own_team(call.invoker, request.team, NEW) if request.team else None
-    one = NewDeploymentRequest(ensemble=request.ensemble, name=request.name, queue=True)
-    demand_consent(call.invoker, call.node, given, one, machines=machines, team=team)
-    at_once = min(tasks.at_once or len(tasks.lines), len(tasks.lines))
-    demand_agreement(
-        call.invoker, call.node, given, agreed=request.agreed, machines=machines, team=team, times=at_once
+    task = gate.Work(
+        owner=call.invoker, node=call.node, ensemble=given.parsed.required(), machines=machines, team=team
     )
+    at_once = min(tasks.at_once or len(tasks.lines), len(tasks.lines))
+    gate.ask(task, agreed=request.agreed, queue=True, times=at_once)
     options = Options(
         name=request.name,
         retries=request.retries,

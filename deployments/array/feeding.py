@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.array.rules.tasks import task_ensemble, task_name
 from deployments.array.rules.tries import room
 from deployments.array.rules.words import progress
@@ -24,12 +25,13 @@ from deployments.array.services import WATCH_STEP, announce, locked, recount
 from deployments.array.settling import Awaited, settle
 from deployments.consent.rules import Machines
 from deployments.ensemble.document import ensemble_document
+from deployments.given import Given, read_given
 from deployments.models import Array, ArrayTask, Deployment
-from deployments.price.services import demand_agreement, limit_of
+from deployments.price.services import limit_of
 from deployments.rules import states
 from deployments.rules.states import ArrayState, TaskState
 from deployments.sharing.teams import demand_rights
-from deployments.submit import Given, deployment_submit, read_given
+from deployments.submit import deployment_submit
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
 
@@ -58,15 +60,15 @@ def array_feed(key: str, awaited: Awaited, now: datetime) -> None:
 
 def demand_price(array: Array, given: Given) -> None:
     """Raise Refusal if the tasks that may run at once cost more than the limit of the array's owner."""
-    demand_agreement(
-        array.owner,
-        array.orchestrator,
-        given,
-        agreed=False,
+    task = gate.Work(
+        owner=array.owner,
+        node=array.orchestrator,
+        ensemble=given.parsed.required(),
         machines=Machines(array.machines),
         team=array.team,
-        times=min(array.at_once or array.total, array.total - array.done),
     )
+    at_once = min(array.at_once or array.total, array.total - array.done)
+    gate.ask_price(task, array.owner, agreed=False, times=at_once)
 
 
 def _settled(array: Array, awaited: Awaited, now: datetime) -> int:

@@ -18,6 +18,7 @@ from deployments.array.rules.tasks import Tasks, demand_tasks
 from deployments.bids.services.bidding import demand_of
 from deployments.consent.rules import Machines
 from deployments.ensemble.document import ensemble_document
+from deployments.given import Given, completed, with_runtime
 from deployments.models import Array, ArrayTask, Deployment
 from deployments.quota.rules import Amounts, broken
 from deployments.quota.services import limits_of
@@ -27,7 +28,7 @@ from deployments.rules.names import name_checked, name_of
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import series_wake
 from deployments.services.stop import stop_ask
-from deployments.submit import Given, completed, deadline_seconds, refuse_unready, with_runtime
+from deployments.submit import deadline_seconds, refuse_unready
 from node.models import Node
 from node.pages.live import changed
 

@@ -22,13 +22,13 @@ from deployments.content.services import Counts
 from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.ensemble.copies import writer_warnings
 from deployments.ensemble.model import Ensemble
+from deployments.given import Given, read_given
 from deployments.messages import DeploymentRequest
 from deployments.models import Deployment
 from deployments.rules import states
 from deployments.rules.names import name_of
 from deployments.secret.services import demand_secrets
 from deployments.selectors import deployment_get
-from deployments.submit import Given, read_given
 from deployments.version.selectors import ensemble_in
 from deployments.volume.told import volumes_told
 from node.actors.registry import Call, behavior

@@ -8,22 +8,18 @@ from dataclasses import dataclass
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.change.rules.difference import Difference, difference, with_gaps
 from deployments.change.services import Change
 from deployments.consent.rules import Machines, Stranger
 from deployments.engine.fitting import fit_of
-from deployments.ensemble import Parsed
 from deployments.ensemble.model import Ensemble
+from deployments.given import Given
 from deployments.plan.services import plan
 from deployments.price.services import (
-    AGREE,
-    demand_within,
     limit_of,
-    owners_limit,
-    plan_for,
     price_in,
     prices_of,
     question_about,
@@ -33,10 +29,9 @@ from deployments.price.services import (
 from deployments.quota.services import quota_reasons
 from deployments.rules import states
 from deployments.rules.reasons import Line, line
-from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from deployments.volume.places import names_mounted
-from node.capability.rules.money import ABOVE_LIMIT, Total, money_or_none
+from node.capability.rules.money import Total, money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
 from node.pages.rules.formats import count
@@ -92,7 +87,7 @@ def outlook_of(change: Change) -> Outlook:
             for name, bid in fit.bids.items()
         }
     elif fits:
-        made = plan_for(deployment, Given(Parsed(ensemble), ""))
+        made = gate.Work.of(deployment, ensemble).planned()
         fits, reasons, consent = made.placeable and not made.consent, made.reasons, tuple(made.consent)
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
     after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
@@ -105,14 +100,14 @@ def outlook_of(change: Change) -> Outlook:
 
 def demand_price_agreed(change: Change, *, agreed: bool) -> None:
     """Raise Refusal if the price rises above a limit. Its author can agree to their own, but not to the owner's."""
-    deployment, author = change.deployment, change.author
-    owners = owners_limit(deployment, author)
-    if owners is None and (agreed or limit_of(author) is None):
-        return
-    found = outlook_of(change)
-    demand_within(owners, deployment, found.price_after if found.fits else None, found.price_before)
-    if found.ask and not agreed:
-        raise Refusal(ABOVE_LIMIT, found.ask, status=409, hint=AGREE)
+
+    def quoted() -> gate.Quote:
+        found = outlook_of(change)
+        return gate.Quote(found.price_after if found.fits else None, found.ask)
+
+    gate.ask_price(
+        gate.Work.of(change.deployment, change.ensemble), change.author, agreed=agreed, quoted=quoted
+    )
 
 
 def what_stays(change: Change) -> list[str]:

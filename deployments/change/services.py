@@ -11,23 +11,24 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from deployments import gate
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.change.rights import Bounds, files_hand_over, is_guest
 from deployments.change.rules.difference import Difference, difference, with_unreached
 from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
-from deployments.cost.services.budgets import demand_budget
 from deployments.engine.advance import locked
 from deployments.engine.update.changes import change_to, refuse_change
 from deployments.engine.wishes import deployment_start
 from deployments.ensemble import Parsed
 from deployments.ensemble.copies import names_adopted
 from deployments.ensemble.model import Ensemble
+from deployments.given import completed
 from deployments.models import Deployment, Version
-from deployments.quota.services import demand_in, enforce
+from deployments.quota.services import demand_in
 from deployments.rules import states
-from deployments.submit import completed, notices_record, refuse_unready
+from deployments.submit import notices_record, refuse_unready
 from deployments.version.hours import hours_follow
 from deployments.version.selectors import ensemble_in, wanted_in
 from deployments.version.services import version_next
@@ -131,15 +132,8 @@ def change_apply(
         if base is not None and base != deployment.version.number:
             raise _conflict(deployment, base)
         grown = excess(sum_of(demand_of(ensemble).parts), sum_of(demand_in(deployment).parts))
-        if grown != Resources():
-            demand_budget(deployment.owner, deployment.team_id, deployment.machines, now)
-        enforce(
-            deployment.owner,
-            demand_of(ensemble),
-            without=deployment.pk,
-            predecessors=replaced_by(deployment),
-            running_time_s=ensemble.max_runtime_s or None,
-        )
+        work = gate.Work.of(deployment, ensemble)
+        gate.admit(work, now, predecessors=replaced_by(deployment), charged=grown != Resources())
         version = version_next(
             deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores
         )

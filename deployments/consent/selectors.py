@@ -85,19 +85,14 @@ def demand_allowed(allowed: AllowedSites, offers: Iterable[Offered], *, instead:
         raise consent_refusal(allowed.person, strangers)
 
 
-def demand_return(deployment: Deployment, rows: Iterable[Allocation]) -> None:
-    """Raise Refusal unless ended instances may run on their machines again, to which they return without bids."""
+def offers_won(deployment: Deployment, rows: Iterable[Allocation]) -> list[Offered]:
+    """Return the offers by which those of these instances were placed that are on other sites."""
     if not (far := [row for row in rows if row.node.site]):
-        return
+        return []
     won = Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON)
     prices = {(one.subject, one.machine): one.price for one in reversed(_offers(won))}
     places = ((row.ensemble_node, row.node) for row in far)
-    offers = (Offered(name, node.site, node.name, prices.get((name, node.name))) for name, node in places)
-    demand_allowed(
-        allowed_sites_of(deployment),
-        offers,
-        instead="deploy it again, so that it finds a machine of this site",
-    )
+    return [Offered(name, node.site, node.name, prices.get((name, node.name))) for name, node in places]
 
 
 def awaited_by(deployment: Deployment) -> list[Stranger]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from deployments import gate
 from deployments.behaviors import deployment_shutdown
 from deployments.container.messages import (
     ContainerListRequest,
@@ -14,8 +15,8 @@ from deployments.container.messages import (
 from deployments.container.rules import allocation_id, name_for, started_alone, tree
 from deployments.container.selectors import external_item, external_rows, find, own_item, own_rows
 from deployments.engine.wishes import allocation_stop_ask
+from deployments.given import read_given
 from deployments.messages import DeploymentRequest
-from deployments.price.services import demand_agreement
 from deployments.selectors import demand_on
 from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
@@ -46,9 +47,12 @@ def container_start(call: Call, request: ContainerStartRequest) -> ContainerStar
         },
         ports=[port.model_dump() for port in request.ports],
     )
-    demand_agreement(call.invoker, call.node, ensemble, agreed=request.agreed)
+    given = read_given(ensemble)
+    gate.ask(
+        gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required()), agreed=request.agreed
+    )
     deployment = deployment_submit(
-        owner=call.invoker, node=call.node, ensemble=ensemble, now=call.now, deadline_s=request.deadline_s
+        owner=call.invoker, node=call.node, ensemble=given, now=call.now, deadline_s=request.deadline_s
     )
     return ContainerStartResponse(
         ok=True, ensemble_id=deployment.pk, allocation_id=allocation_id(deployment.pk, name), name=name

@@ -10,12 +10,12 @@ from typing import Any
 from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
-from deployments.consent.selectors import allowed_sites_of, demand_allowed
 from deployments.cost.rules.tariff import storage_words
-from deployments.cost.services.budgets import USED_UP, demand_budget
+from deployments.cost.services.budgets import USED_UP
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -27,7 +27,6 @@ from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.services.choice import offer_of, priced_of, round_decide
 from deployments.placement.services.commit import commit_placement
 from deployments.queue.services import queue
-from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
 from deployments.rules.events import EventKind
 from deployments.rules.machines import concluded
@@ -149,16 +148,13 @@ class Bidder:
         offered = priced_of(remote.values())
         try:
             with transaction.atomic():
-                if remote:  # its owner may have changed their mind since the bids came
-                    demand_allowed(allowed_sites_of(deployment), map(offer_of, offered))
-                if remote and begins_at(facts, {bid.node.site for bid in remote.values()}):
-                    demand_budget(deployment.owner, deployment.team_id, deployment.machines, now)
-                enforce(
-                    deployment.owner,
-                    demand_in(deployment),
-                    without=deployment.pk,
-                    succeeds=deployment.name,
+                # Its owner may have changed their mind, or spent their budget, since the bids came.
+                gate.admit(
+                    gate.Work.of(deployment),
+                    now,
                     predecessors=replaced_by(deployment),
+                    offers=[offer_of(bid) for bid in offered],
+                    charged=bool(remote) and begins_at(facts, {bid.node.site for bid in remote.values()}),
                 )
                 providers = {name: bid.node for name, bid in winners.items()}
                 change, spare = change_in(facts), bool(action.standby)

@@ -15,16 +15,15 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.allocation.services.recovery import START
-from deployments.consent.selectors import demand_return
-from deployments.cost.services.budgets import demand_budget
+from deployments.bids.services.predecessors import replaced_by
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.ensemble.graph import tasks_between
 from deployments.ensemble.groups import with_their_groups
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_pass_on
-from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
@@ -78,7 +77,7 @@ def allocations_restart_ask(allocations: Sequence[Allocation], *, actor: str, na
     with _wishing(allocations[0]) as (deployment, _):
         rows = deployment.allocations.filter(pk__in=[one.pk for one in allocations])
         wanted = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
-        demand_return(deployment, (row for row in wanted if row.status in ALLOCATION_TERMINAL))
+        _admit(deployment, [row for row in wanted if row.status in ALLOCATION_TERMINAL])
         for row in wanted:
             _restart(deployment, row, actor, name)
 
@@ -113,9 +112,7 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
     with _wishing(allocation) as (deployment, row):
         if row.startable and row.desired != Desired.RETIRE:
             copies = [one for one in _with_group(deployment, row) if one.desired != Desired.RETIRE]
-            demand_return(deployment, copies)
-            if any(one.node.site for one in copies):
-                demand_budget(deployment.owner, deployment.team_id, deployment.machines, timezone.now())
+            _admit(deployment, copies)
             record(
                 deployment,
                 EventKind.ALLOCATION,
@@ -125,6 +122,12 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
             )
             for one in copies:
                 instances.again(deployment, one, f"started by {name}", timezone.now())
+
+
+def _admit(deployment: Deployment, ended: Sequence[Allocation]) -> None:
+    # A provider has admitted the whole of another site's job.
+    if ended and not deployment.site:
+        gate.admit_again(deployment, ended, timezone.now(), replaced_by(deployment))
 
 
 def _with_group(deployment: Deployment, row: Allocation) -> list[Allocation]:
@@ -187,18 +190,10 @@ def deployment_start(
         _refuse_start(deployment)
         owner, ensemble = deployment.owner, ensemble_in(deployment.version_id)
         refuse_unready(owner, deployment.orchestrator, ensemble)
-        demand_budget(owner, deployment.team_id, deployment.machines, now)
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:
             refuse_second_writer(owner, deployment.name, ensemble)
-        enforce(
-            owner,
-            demand_in(deployment),
-            without=pk,
-            predecessors=predecessors,
-            running_time_s=ensemble.max_runtime_s or None,
-        )
         rows = list(deployment.allocations.select_related("node"))
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
@@ -206,7 +201,8 @@ def deployment_start(
         names = {row.name for row in starting}
         together = with_their_groups(ensemble, names if changed else names | tasks_between(ensemble, names))
         starting = [row for row in rows if row.name in together]
-        demand_return(deployment, (row for row in starting if row.desired != Desired.RETIRE))
+        returning = (row for row in starting if row.desired != Desired.RETIRE)
+        gate.admit_again(deployment, returning, now, predecessors)
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
         deployment.predecessors = predecessors
         deployment.attempt += 1  # what has run before belongs to no round of this launch

@@ -7,14 +7,10 @@ from dataclasses import replace
 from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.consent.rules import Machines, Offered
-from deployments.consent.selectors import allowed_sites_for, demand_allowed
-from deployments.ensemble.document import ensemble_document
+from deployments import gate
+from deployments.consent.rules import Machines
 from deployments.messages import AGREED_SAYS, DeploymentRequest
-from deployments.models import Deployment
 from deployments.move.services import Route, deployment_move, route_of
-from deployments.plan.consent import offers_for
-from deployments.price.services import demand_agreement_to_move
 from deployments.selectors import deployment_get
 from deployments.volume.places import shown
 from node.actors.registry import Call, behavior
@@ -90,30 +86,16 @@ def deployment_moved(call: Call, request: MoveRequest) -> MoveResponse:
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     route = route_of(deployment, request.to, request.nodes)
     if route.origins and not request.dry_run:
-        _demand_consent(call, deployment, route)
-        demand_agreement_to_move(
-            call.invoker, deployment, ensemble_document(route.ensemble), agreed=request.agreed
-        )
+        work = gate.Work.of(deployment, route.ensemble)
+        # A page asks about a stranger's site also for a deployment that may use any.
+        machines = Machines.meant(None, call.source) if work.machines is Machines.ANY else work.machines
+        gate.ask_consent_to_move(replace(work, machines=machines), route.origins, route.target)
+        gate.ask_price(work, call.invoker, agreed=request.agreed)
         route = deployment_move(
             deployment, call.invoker, request.to, request.nodes, now=call.now, deadline_s=request.deadline_s
         )
     to = route.target.name if route.target else ""
     return MoveResponse(id=deployment.pk, name=deployment.name, to=to, nodes=_nodes(route), notes=route.notes)
-
-
-def _demand_consent(call: Call, deployment: Deployment, route: Route) -> None:
-    """Raise Refusal if a move would take a deployment to a site that it may not use, or about which a page asks."""
-    chosen, target = Machines(deployment.machines), route.target
-    machines = Machines.meant(None, call.source) if chosen is Machines.ANY else chosen
-    allowed = allowed_sites_for(deployment.owner, machines, deployment.team_id, route.ensemble)
-    if allowed.allows(target.site) if target else allowed.accepted is None:
-        return
-    left = () if target else (node.peer_id for node in route.origins.values())
-    there = replace(route.ensemble, exclude_peers=(*route.ensemble.exclude_peers, *left))
-    offers = [] if allowed.own_only else offers_for(deployment, there, list(route.origins), allowed)
-    if target and not offers:
-        offers = [Offered(name, target.site, target.name, None) for name in route.origins]
-    demand_allowed(allowed, offers, instead="choose a machine of this site")
 
 
 def _nodes(route: Route) -> list[MovedNode]:

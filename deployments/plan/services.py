@@ -33,6 +33,7 @@ from deployments.cost.services.budgets import demand_budget
 from deployments.cost.services.cover import Providers, demand_contracts
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
+from deployments.given import Given, bound_runtime, read_given
 from deployments.matching import Offer, Why, explain
 from deployments.models import Deployment
 from deployments.placement.services.choice import (
@@ -54,9 +55,9 @@ from deployments.quota.services import quota_reasons
 from deployments.rights.rules import feels_rights
 from deployments.rights.services import rights_on, tight_warnings
 from deployments.rules.machines import apart_warnings, can_connect, concluded
+from deployments.rules.names import name_of
 from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
-from deployments.submit import Given, bound_runtime, name_of, read_given
 from deployments.volume.places import request_of
 from deployments.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared

@@ -15,13 +15,12 @@ from deployments.consent.rules import Machines
 from deployments.cost.rules.tariff import hour_under
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.standby import standby_name
+from deployments.given import Given
 from deployments.models import Bid, Contract, Deployment, PriceLimit
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.plan.services import Plan, plan
-from deployments.rules.states import TERMINAL
-from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
-from node.capability.rules.money import ABOVE_LIMIT, Money, Rates, Total, Unclear, money_or_none
+from node.capability.rules.money import Money, Rates, Total, Unclear, money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
 
@@ -63,56 +62,14 @@ def question_of(
     node: Node,
     ensemble: str | Mapping[str, Any] | Given,
     *,
-    replaces: str = "",
     machines: Machines = Machines.ANY,
     team: Team | None = None,
-    times: int = 1,
 ) -> Question:
-    """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time.
-
-    `replaces`: the name of the deployments that it would replace. `times`: so many of it run at once.
-    """
-    limit = limit_of(owner)
-    return (
-        Question()
-        if limit is None
-        else _question(
-            limit,
-            owner,
-            node,
-            ensemble,
-            replaces,
-            replace_same=bool(replaces),
-            machines=machines,
-            team=team,
-            times=times,
-        )
-    )
-
-
-def _question(
-    limit: Money,
-    owner: Identity,
-    node: Node,
-    ensemble: str | Mapping[str, Any] | Given,
-    name: str = "",
-    *,
-    replace_same: bool = False,
-    machines: Machines,
-    team: Team | None,
-    times: int = 1,
-) -> Question:
-    made = plan(
-        owner=owner,
-        node=node,
-        ensemble=ensemble,
-        usage=usage_of(node),
-        name=name,
-        replace_same=replace_same,
-        machines=machines,
-        team=team,
-    )
-    return question_about(limit, made, times)
+    """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time."""
+    if (limit := limit_of(owner)) is None:
+        return Question()
+    made = plan(owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), machines=machines, team=team)
+    return question_about(limit, made)
 
 
 def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
@@ -126,100 +83,6 @@ def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
     elif not made.placeable and made.would_queue:
         why = f"{NOT_PLACED}; your limit is {limit.words} an hour"
     return Question(limit, price, why)
-
-
-def demand_agreement(
-    owner: Identity,
-    node: Node,
-    ensemble: str | Mapping[str, Any] | Given,
-    *,
-    agreed: bool,
-    replaces: str = "",
-    machines: Machines = Machines.ANY,
-    team: Team | None = None,
-    times: int = 1,
-) -> None:
-    """Raise Refusal if an ensemble costs more than its owner's limit and they have not agreed to that.
-
-    People without a limit are never refused, so their programs need not know the member `Agreed`.
-    """
-    if not agreed and (
-        why := question_of(
-            owner, node, ensemble, replaces=replaces, machines=machines, team=team, times=times
-        ).why
-    ):
-        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
-
-
-def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed: bool) -> None:
-    """Raise Refusal if an ended deployment costs more than the limit of the person who starts it again.
-
-    Its last price counts beside today's plan, because allocations return to their nodes even if others are cheaper.
-    """
-    limit = None if agreed else limit_of(starter)
-    if limit is None:
-        return
-    why = _question(
-        limit,
-        deployment.owner,
-        deployment.orchestrator,
-        deployment.ensemble,
-        deployment.name,
-        machines=Machines(deployment.machines),
-        team=deployment.team,
-    ).why
-    if not why and (last := total_of(deployment)).above(limit):
-        why = f"it cost {last.words} the last time; your limit is {limit.words} an hour"
-    if why:
-        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
-
-
-def demand_agreement_to_move(
-    mover: Identity, deployment: Deployment, there: Mapping[str, Any], *, agreed: bool
-) -> None:
-    """Raise Refusal if a deployment would cost more elsewhere than its owner's limit, or than that of who moves it."""
-    own, owners = None if agreed else limit_of(mover), owners_limit(deployment, mover)
-    if own is None and owners is None:
-        return
-    made = plan_for(deployment, there)
-    demand_within(owners, deployment, made.price if made.placeable else None, total_of(deployment))
-    if why := question_about(own, made).why:
-        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
-
-
-def plan_for(deployment: Deployment, ensemble: Mapping[str, Any] | Given) -> Plan:
-    """Plan an ensemble in the place of a deployment: with the owner, the team and the machines of that."""
-    node = deployment.orchestrator
-    return plan(
-        owner=deployment.owner,
-        node=node,
-        ensemble=ensemble,
-        usage=usage_of(node),
-        name=deployment.name,
-        replace_same=deployment.status not in TERMINAL,
-        machines=Machines(deployment.machines),
-        team=deployment.team,
-    )
-
-
-def owners_limit(deployment: Deployment, actor: Identity) -> Money | None:
-    """Return the limit that binds somebody who acts on another person's deployment. They cannot agree to more."""
-    return None if actor.pk == deployment.owner_id else limit_of(deployment.owner)
-
-
-def demand_within(limit: Money | None, deployment: Deployment, after: Total | None, before: Total) -> None:
-    """Raise Refusal if the price rises above the limit of the deployment's owner.
-
-    `after` is None if something has no place now. It may get one a moment later, at any price.
-    """
-    if limit is not None and (after is None or (after.above(limit) and after.exceeds(before))):
-        cost = NOT_PLACED if after is None else f"it would cost {after.words}"
-        raise Refusal(
-            "above_owners_limit",
-            f"{cost}, and {deployment.owner} wants to be asked first",
-            status=403,
-            hint=f"ask {deployment.owner} to do it",
-        )
 
 
 def total_of(deployment: Deployment) -> Total:

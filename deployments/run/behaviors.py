@@ -7,15 +7,16 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.consent.rules import Machines
+from deployments.given import read_given
 from deployments.messages import MACHINES_SAYS
 from deployments.models import Deployment
-from deployments.price.services import demand_agreement
 from deployments.rules.names import name_of
 from deployments.run.rules import Command
 from deployments.run.services import machines_beside, one_off_given
 from deployments.selectors import deployment_get
-from deployments.submit import deployment_submit, read_given
+from deployments.submit import deployment_submit
 from deployments.version.selectors import ensemble_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -78,7 +79,8 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )
     machines = request.machines or machines_beside(deployment)
-    demand_agreement(call.invoker, call.node, given, agreed=request.agreed, machines=machines)
+    work = gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required(), machines=machines)
+    gate.ask(work, agreed=request.agreed, queue=request.queue)
     project = deployment.name if deployment else name_of(ensemble)
     made = deployment_submit(
         owner=call.invoker,

@@ -10,11 +10,11 @@ from deployments.consent.selectors import allowed_sites_of
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.ensemble.parts import with_environment
+from deployments.given import Given, read_given
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.parts import environment_of
 from deployments.rules.states import Desired
 from deployments.run.rules import Command, needed_by, one_off, service_in
-from deployments.submit import Given, read_given
 from deployments.volume.services import volumes_adopted
 
 Status = Allocation.Status

@@ -10,6 +10,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import Machines
 from deployments.ensemble import Parsed
 from deployments.ensemble.document import ensemble_of
+from deployments.given import Given
 from deployments.models import Deployment, Schedule
 from deployments.price.services import limit_of, question_of
 from deployments.rules.outcomes import Outcome
@@ -19,7 +20,6 @@ from deployments.schedule.messages import OneOff
 from deployments.schedule.rules import hangs, price_fault
 from deployments.schedule.selectors import running_of
 from deployments.selectors import deployment_get
-from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total
 from node.models import Node

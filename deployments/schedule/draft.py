@@ -9,14 +9,14 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
+from deployments import gate
 from deployments.change.rules.difference import Difference, difference
 from deployments.change.rules.members import members_between
 from deployments.consent.rules import Machines
 from deployments.ensemble.document import ensemble_document, ensemble_of
 from deployments.ensemble.model import Ensemble, Timing
-from deployments.messages import NewDeploymentRequest
+from deployments.given import completed, read_given, with_runtime
 from deployments.models import Schedule
-from deployments.plan.consent import demand_consent
 from deployments.price.services import AGREE, question_of
 from deployments.rules.names import NAME_MAX, name_checked, name_of
 from deployments.schedule import checks, rules
@@ -24,14 +24,7 @@ from deployments.schedule.messages import OneOff, ScheduleSetRequest
 from deployments.schedule.services import own_called, times_put, timing_asked
 from deployments.selectors import deployment_get
 from deployments.sharing.teams import own_team
-from deployments.submit import (
-    completed,
-    deadline_seconds,
-    queue_seconds,
-    read_given,
-    refuse_unready,
-    with_runtime,
-)
+from deployments.submit import deadline_seconds, queue_seconds, refuse_unready
 from node.capability.rules.money import ABOVE_LIMIT
 from node.models import Node
 
@@ -77,8 +70,10 @@ def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: 
     runs = work.given.parsed.required()
     refuse_unready(owner, node, completed(owner, runs)[0])
     if not asked.dry_run:
-        new = NewDeploymentRequest(ensemble=text, name=name, queue=True)
-        demand_consent(owner, node, work.given, new, machines=work.machines, team=schedule.team)
+        run = gate.Work(
+            owner=owner, node=node, ensemble=runs, name=name, machines=work.machines, team=schedule.team
+        )
+        gate.ask_consent(run, queue=True)
         _price_agree(schedule, node, work, agreed=asked.agreed)
     return Draft(schedule, _difference(old, schedule) if old else None, _warnings(runs, timing))
 

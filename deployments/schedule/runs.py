@@ -17,6 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import IfRunning
 from deployments.ensemble.parts import with_environment
+from deployments.given import Given
 from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.removal import deployments_delete
 from deployments.rules import states
@@ -25,7 +26,7 @@ from deployments.schedule import checks, rules
 from deployments.schedule.selectors import running_of, waiting_of
 from deployments.services.stop import stop_ask
 from deployments.sharing.teams import demand_rights
-from deployments.submit import Given, deployment_submit
+from deployments.submit import deployment_submit
 from node.periodic.rules import Recurrence
 from node.selectors import host_node
 

@@ -6,14 +6,15 @@ from collections.abc import Mapping
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.container.behaviors import container_stop
 from deployments.container.messages import ContainerStopRequest
 from deployments.container.rules import allocation_id, tree
 from deployments.container.selectors import own_item, own_rows
 from deployments.ensemble.model import AllocationType
+from deployments.given import read_given
 from deployments.image.services import VM, image_add, image_delete
 from deployments.models import VmImage
-from deployments.price.services import demand_agreement
 from deployments.submit import deployment_submit
 from deployments.vm.messages import (
     VmImageAddRequest,
@@ -49,8 +50,11 @@ def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
         resources={part: _sized(members) for part, members in asked.resources.items()},
         ports=[_port(port) for port in asked.ports],
     )
-    demand_agreement(call.invoker, call.node, ensemble, agreed=request.agreed)
-    deployment = deployment_submit(owner=call.invoker, node=call.node, ensemble=ensemble, now=call.now)
+    given = read_given(ensemble)
+    gate.ask(
+        gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required()), agreed=request.agreed
+    )
+    deployment = deployment_submit(owner=call.invoker, node=call.node, ensemble=given, now=call.now)
     return VmStartResponse(ensemble_id=deployment.pk, allocation_id=allocation_id(deployment.pk, name))
 
 

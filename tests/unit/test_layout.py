@@ -53,3 +53,14 @@ def test_the_unit_tests_of_deployments_lie_in_folders_like_its_own():
     tests = ROOT / "tests" / "unit" / "deployments"
     folders = {one.parent.relative_to(tests) for one in tests.rglob("test_*.py")}
     assert {str(folder) for folder in folders if not (ROOT / "deployments" / folder).is_dir()} == set()
+
+
+def test_only_the_gate_asks_for_budget_quota_consent_and_allowances():
+    checks = re.compile(r"(?<!def )\b(demand_budget|enforce|demand_allowed|refuse_forbidden)\(")
+    files = (ROOT / "deployments").rglob("*.py")
+    assert {str(one.relative_to(ROOT)) for one in files if checks.search(one.read_text("utf-8"))} == {
+        "deployments/gate.py",
+        "deployments/plan/services.py",  # a plan lists what the gate would refuse
+        "deployments/engine/admission.py",  # a provider admits the jobs of other sites
+        "deployments/remote/services/bids.py",
+    }

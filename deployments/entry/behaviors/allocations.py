@@ -10,8 +10,10 @@ from pydantic import Field
 
 from capabilities.people.naming import full_name
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
+from deployments import gate
 from deployments.allocation.rules.usage import refuse_too_many, step_for
 from deployments.allocation.selectors import current, histories, silent_places
 from deployments.engine.wishes import (
@@ -21,7 +23,7 @@ from deployments.engine.wishes import (
     deployment_start,
 )
 from deployments.messages import SILENT_SAYS
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.selectors import (
     allocation_of,
@@ -32,6 +34,7 @@ from deployments.selectors import (
 )
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.capability.rules.money import ABOVE_LIMIT
 
 
 class AllocationsListResponse(Message):
@@ -101,6 +104,7 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     actor, name = call.invoker.did, call.invoker.name
     if not (request.all or request.allocation_names):
         found = _find(call, request)
+        _ask_price(call, found.deployment)
         allocation_restart_ask(found, actor=actor, name=name)
         return AllocationRestartResponse(**_accepted(found).model_dump())
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -108,6 +112,7 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     named = {allocation_of(deployment, one) for one in names}
     rows = sorted(named or deployment.allocations.all(), key=lambda row: (row.level, row.name))
     rows = rows or [allocation_of(deployment, "")]  # which says that it was not placed
+    _ask_price(call, deployment)
     if deployment.status in states.TERMINAL:
         deployment_start(deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now)
     else:
@@ -233,3 +238,15 @@ def _window(request: AllocationStatsRequest, now: datetime) -> tuple[datetime, d
     step = request.step or step_for(window_s)
     refuse_too_many(window_s, step, NUMBERS.stats_points_max)
     return start, end, step
+
+
+def _ask_price(call: Call, deployment: Deployment) -> None:
+    """Raise Refusal if a restart would start an ended deployment above a price limit. Only `start` can agree."""
+    if deployment.status not in states.TERMINAL or deployment.site:
+        return
+    try:
+        gate.ask_price(gate.Work.of(deployment), call.invoker, agreed=False)
+    except Refusal as refusal:
+        if refusal.code == ABOVE_LIMIT:
+            refusal.hint = f"{DMS} start {deployment.pk[:8]} asks whether you agree"
+        raise

@@ -14,6 +14,7 @@ from deployments.consent.rules import Machines
 from deployments.consent.selectors import allowed_sites_for
 from deployments.ensemble import Problem, parse
 from deployments.ensemble.secrets import names_in
+from deployments.given import read_given
 from deployments.pages.editor import converted, translated
 from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
@@ -24,7 +25,6 @@ from deployments.pages.form.rules import Fit
 from deployments.plan.services import Plan, plan
 from deployments.rules.reasons import sentence
 from deployments.secret.selectors import usable_by
-from deployments.submit import read_given
 from deployments.volume.told import Told, volumes_told
 from node.machine.rules.resources import sum_of
 from node.machine.services.hardware import usage_of

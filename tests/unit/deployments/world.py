@@ -15,8 +15,9 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.allocation.services.lifecycle import Ending, allocation_ended, allocation_started
 from deployments.ensemble.model import Ensemble
+from deployments.given import read_given
 from deployments.models import Allocation, Deployment
-from deployments.submit import deployment_submit, read_given
+from deployments.submit import deployment_submit
 from node.models import Node, Onboarding
 
 GIB = 1 << 30

@@ -11,13 +11,14 @@ from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.rules.signed import Terms
 from deployments.engine.advance import deployment_advance
+from deployments.given import read_given
 from deployments.models import Allocation, Bid, Deployment
 from deployments.plan.services import plan
 from deployments.remote.services.received_requests import request_answer
 from deployments.rights.rules import MAY_BE_TIGHT, Rights
 from deployments.rights.services import rights_placed
 from deployments.selectors import warnings_of
-from deployments.submit import read_given, warnings_before
+from deployments.submit import warnings_before
 from node.capability.rules import preferences
 from node.models import Allowance, Node
 from node.outside import OUTSIDE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -11,13 +12,15 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments import gate
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import rounds
 from deployments.bids.services.predecessors import claimant_of, verified_predecessors
 from deployments.engine.advance import deployment_advance
+from deployments.given import read_given
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.plan.services import plan
-from deployments.price.services import limit_set, question_of
+from deployments.price.services import limit_set
 from deployments.queue.services import queue
 from deployments.queue.services.endings import endings
 from deployments.queue.services.holdings import holdings_on
@@ -97,8 +100,10 @@ def test_a_plan_counts_the_room_of_what_it_would_replace(node: Node, owner: Iden
 def test_a_replacement_has_a_price_although_the_node_is_full(node: Node, owner: Identity) -> None:
     running(node, owner, tree(2))
     limit_set(owner, {"amount": "1", "currency": "EUR"})
-    assert question_of(owner, node, tree(2)).why
-    assert not question_of(owner, node, tree(2), replaces="web").why
+    work = gate.Work(owner=owner, node=node, ensemble=read_given(tree(2)).parsed.required())
+    with pytest.raises(Refusal, match="nobody knows the price"):
+        gate.ask(work, agreed=False)
+    gate.ask(replace(work, replaces=True), agreed=False)
 
 
 def test_the_newest_sample_says_what_a_predecessor_uses(node: Node, owner: Identity) -> None:

@@ -183,6 +183,9 @@ def test_the_quota_counts_the_new_version_in_place_of_the_old(scene: Scene) -> N
     assert scene.apply(shop(service(cores=0.5)))["Changed"]
 
 
+RESTART = "/dms/node/allocation/restart"
+
+
 @pytest.fixture
 def priced(scene: Scene) -> Scene:
     Node.objects.update(price={"amount": "1", "core": "4", "currency": "EUR"})
@@ -224,6 +227,19 @@ def test_an_administrator_moves_nothing_to_a_machine_above_the_owners_limit(pric
     assert priced.refusal("move", **asked).code == "price_above_limit"
     dear.update(price={"amount": "4", "currency": "EUR"})
     assert priced.ask("move", priced.root, **asked)["To"] == "dear"
+
+
+def test_each_start_of_an_ended_deployment_meets_the_owners_limit(priced: Scene) -> None:
+    priced.ask("share", ID=priced.key, With="bob", Level="manage")
+    priced.ask("shutdown", ID=priced.key)
+    priced.work()
+    priced.ask("price/limit", Limit={"amount": "2", "currency": "EUR"})
+    Node.objects.update(price={"amount": "9", "currency": "EUR"})
+    assert priced.refusal("start", priced.bob, ID=priced.key, Agreed=True).code == "above_owners_limit"
+    for which in ({"All": True}, {"AllocationName": "web"}):
+        assert priced.refusal(RESTART, ID=priced.key, **which).code == "price_above_limit"
+        assert priced.refusal(RESTART, priced.bob, ID=priced.key, **which).code == "above_owners_limit"
+    assert priced.ask("start", ID=priced.key, Agreed=True)["Started"]
 
 
 @pytest.mark.parametrize("second", ["failing", "task:1"])

@@ -20,11 +20,11 @@ from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import bundles_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.services import store_of
+from deployments.given import completed, read_given
 from deployments.models import Allocation, Deployment
 from deployments.rules.versions import outline
 from deployments.secret.given import values_to_start
 from deployments.secret.services import secret_set
-from deployments.submit import completed, read_given
 from deployments.version.selectors import wanted_in
 from node.models import Node
 from tests.unit.deployments import world

@@ -15,6 +15,7 @@ from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.engine.preview import launch_of, next_step_of
+from deployments.given import read_given
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.loss import node_beat, not_redeployed
@@ -24,7 +25,6 @@ from deployments.quota.services import quota_set
 from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
-from deployments.submit import read_given
 from node.capability.rules.money import Rates
 from node.machine.services.drain import drain
 from node.models import Node, Reservation, Volume

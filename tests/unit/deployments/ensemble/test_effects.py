@@ -14,7 +14,7 @@ from deployments.bids.services.bidding import offers
 from deployments.ensemble import parse
 from deployments.ensemble.effects import IDLE
 from deployments.ensemble.schema import ensemble_schema
-from deployments.submit import read_given
+from deployments.given import read_given
 from tests.support.require import ROOT
 from tests.unit.deployments import world
 

@@ -13,13 +13,14 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.engine.wishes import deployment_start
+from deployments.given import read_given
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.nodes.services.loss import node_beat
 from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
-from deployments.submit import read_given, warnings_before
+from deployments.submit import warnings_before
 from deployments.subnet.rules.planning import WAITS_MAX
 from deployments.subnet.rules.shares import addresses_in
 from deployments.subnet.rules.wire import Holding, Name, Plan, Report, Segment
