@@ -25,11 +25,12 @@ DOCKERFILE = """FROM {base}
 COPY packages /opt/packages
 COPY start-notebook.py /usr/local/bin/
 RUN mkdir -p /home/jovyan/work /root
+WORKDIR /home/jovyan
 ENV PYTHONPATH=/opt/packages HOME=/root JUPYTERLAB_DIR=/opt/packages/share/jupyter/lab
 ENV JUPYTER_PATH=/opt/packages/share/jupyter
 """
 START = """#!/bin/sh
-exec python3 -m jupyterlab --ip=0.0.0.0 --no-browser --allow-root --ServerApp.root_dir=/home/jovyan/work "$@"
+exec python3 -m jupyterlab --ip=0.0.0.0 --no-browser --allow-root "$@"
 """
 SAVED = (
     "() => fetch('/api/contents/Untitled.ipynb').then((answer) => answer.text())"
