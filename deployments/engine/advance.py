@@ -20,6 +20,9 @@ from deployments.engine.network import network_follow
 from deployments.engine.observe import observe
 from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations, Plan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.rules.standby import lacking
 from deployments.models import Deployment
 from deployments.placement.services.commit import lock_for_commits
@@ -82,7 +85,7 @@ def _may_commit_late(plan: Plan, bidding: Bidding) -> bool:
     """Say whether the steps that begin with a plan may commit after they have released or committed other lines."""
     here = [one for one in plan.facts.instances if not one.site]
     bids = plan.expected.missing or any(isinstance(action, OnAllocations) for action in plan.actions)
-    return bool(here and bids and bidding != Waiting()) or any(one.resuming for one in here)
+    return bool(here and bids and bidding != Waiting()) or any(one.phase is Phase.RESUMING for one in here)
 
 
 def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:

@@ -18,6 +18,7 @@ from deployments.cost.rules.tariff import storage_words
 from deployments.cost.services.budgets import USED_UP
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
+from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
 from deployments.engine.subjects import Machine
 from deployments.engine.update import moves
@@ -256,7 +257,7 @@ class Bidder:
         executors = {spec.executor for spec in ensemble.allocations.values()}
         only_executors = {one["check"] for one in lines} == {"executor"}
         outage = only_executors and queue.may_be_back(deployment.orchestrator, executors, now)
-        would_wait = facts.queue_wanted or any(one.whole for one in facts.predecessors)
+        would_wait = facts.queue_wanted or earlier_releases.lends_no_room(facts)
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
         if time_is_up(facts, now) or not (outage or may_wait):
             lines = concluded(ensemble, nodes, lines)

@@ -11,6 +11,10 @@ from datetime import datetime
 from functools import cached_property
 
 from deployments.allocation.rules.health import Unwaited
+from deployments.engine.rules.phases import (
+    TOLD_TO_RUN,
+    Phase,
+)
 from deployments.engine.subjects import Instance, Job, Machine, Move, Part, Predecessor, Update
 from deployments.ensemble.groups import groups_of
 from deployments.ensemble.model import UpdateSpec
@@ -163,7 +167,11 @@ class Facts:
     @cached_property
     def told_to_run(self) -> tuple[Instance, ...]:
         """The instances that were told to run, and have not ended for good."""
-        return tuple(one for one in self.instances if not one.new and (one.live or one.active))
+        return tuple(one for one in self.instances if one.phase in TOLD_TO_RUN)
+
+    def in_phase(self, *phases: Phase) -> tuple[Instance, ...]:
+        """Return the instances that are in one of these phases."""
+        return tuple(one for one in self.instances if one.phase in phases)
 
     @cached_property
     def current(self) -> Mapping[str, Instance]:
@@ -212,7 +220,7 @@ class Facts:
     @cached_property
     def kept_on(self) -> Mapping[str, Machine]:
         """The machine of each ensemble node of which a running allocation is held back. It has no successor."""
-        held = (one for one in self.told_to_run if one.active and one.current and one.name in self.held_back)
+        held = (one for name, one in self.current.items() if name in self.held_back and self.serving(name))
         return {one.node: one.machine for one in held}
 
     @cached_property
@@ -263,7 +271,7 @@ class Facts:
     def serving(self, name: str) -> bool:
         """Say whether the instance that the id of an allocation means is to run."""
         one = self.current.get(name)
-        return one is not None and one.active and not one.new
+        return one is not None and one.phase in (Phase.SERVING, Phase.RESUMING)
 
     def confirmed(self, instance: Instance) -> bool:
         """Say whether the site of an instance knows its wish."""
@@ -280,8 +288,7 @@ class Facts:
 
     def prepared(self, instance: Instance) -> bool:
         """Say whether only its start remains. A site that cannot change a part gives just its commit beforehand."""
-        standing_by = instance.live and instance.desired is Desired.STANDBY
-        return standing_by and (instance.prepared or self.whole(instance))
+        return instance.phase is Phase.STANDING_BY and (instance.prepared or self.whole(instance))
 
     def nodes_of(self, names: tuple[str, ...]) -> tuple[str, ...]:
         """Return the ensemble nodes of these allocations."""

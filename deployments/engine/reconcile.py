@@ -14,6 +14,7 @@ from deployments.engine.effects import after
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
 from deployments.engine.rules import (
+    earlier_releases,
     ending,
     losing,
     moving,
@@ -48,7 +49,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     retiring.displaced,  # It was lost or given back, and may move.
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
     retiring.superseded,  # It is new, and no longer needed.
-    retiring.whole_parts,  # A new version changes a part on a site that cannot do that.
+    earlier_releases.whole_parts,  # A new version changes a part on a site that cannot do that.
     retiring.make_way,  # Its successor is prepared, and cannot run beside it.
     starting.take_over,  # Its successor has run beside it, and is up.
     retiring.dropped,  # The new version does not have it, and works.

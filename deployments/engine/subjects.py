@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from uuid import UUID
 
 from deployments.allocation.rules.health import ready
+from deployments.engine.rules.phases import (
+    ACTIVE,
+    LIVE,
+    NEW,
+    RETIRED,
+    Phase,
+    phase_of,
+)
 from deployments.ensemble.model import HEALTHY, STARTED
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     GOING_BACK,
-    WANTED,
     AllocationStatus,
     Desired,
     HealthState,
@@ -76,6 +83,14 @@ class Instance:
     detail: str = ""
     exit_code: int | None = None
 
+    phase: Phase = field(init=False)
+
+    def __post_init__(self) -> None:
+        ended, again = self.status in ALLOCATION_TERMINAL, self.desired_attempt > self.attempt
+        object.__setattr__(
+            self, "phase", phase_of(self.desired, ended=ended, current=self.current, again=again)
+        )
+
     def __str__(self) -> str:
         return f"{self.node}.{self.name}"
 
@@ -87,27 +102,17 @@ class Instance:
     @property
     def live(self) -> bool:
         """Whether it runs, or may do so at any moment."""
-        return self.status not in ALLOCATION_TERMINAL
-
-    @property
-    def resuming(self) -> bool:
-        """Whether it has ended, and somebody has asked to start it again."""
-        return not self.live and self.desired is Desired.RUN and self.desired_attempt > self.attempt
+        return self.phase in LIVE
 
     @property
     def active(self) -> bool:
         """Whether it is wanted and has not ended for good."""
-        return (self.live and self.desired in WANTED) or self.resuming
+        return self.phase in ACTIVE
 
     @property
     def new(self) -> bool:
         """Whether it has yet to be told to run."""
-        return self.desired in (Desired.HOLD, Desired.STANDBY)
-
-    @property
-    def beside(self) -> bool:
-        """Whether it runs beside the instance that it is to replace."""
-        return self.desired is Desired.RUN and not self.current
+        return self.phase in NEW
 
     @property
     def up(self) -> bool:
@@ -116,12 +121,12 @@ class Instance:
         One that completes beside a service which still runs is no successor for that.
         """
         running = self.status is AllocationStatus.RUNNING and self.up_at is not None and self.ready
-        return running or (self.status is AllocationStatus.COMPLETED and not self.beside)
+        return running or (self.status is AllocationStatus.COMPLETED and self.phase is not Phase.ENDED_BESIDE)
 
     @property
     def retired(self) -> bool:
         """Whether it will never run again, once it has stopped."""
-        return self.desired is Desired.RETIRE
+        return self.phase in RETIRED
 
     @property
     def ready(self) -> bool:

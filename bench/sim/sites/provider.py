@@ -17,6 +17,9 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.engine import subjects
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver
+from deployments.engine.rules.phases import (
+    BESIDE,
+)
 from deployments.engine.subjects import Instance
 from deployments.remote.rules.believing import JobReport
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
@@ -154,7 +157,7 @@ class Job(Deployment):
         for desired in (one for one in reversed(ORDER) if one in changes):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
         serving = (one for one in self.rows.instances if one.key in wishes and wishes[one.key].current)
-        if taking := tuple(one for one in serving if one.beside):
+        if taking := tuple(one for one in serving if one.phase in BESIDE):
             self.do(SwitchOver("its orchestrator asks for it", taking))
         for one in again:
             self._again(one)

@@ -8,9 +8,12 @@ from datetime import datetime
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Uncommitted, Unplaced
 from deployments.engine.plan import Action, Discard, Fail, Retire, Stop, WriteOff
-from deployments.engine.rules import placing, wording
+from deployments.engine.rules import earlier_releases, placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance, Job
 from deployments.rules.failures import ENDED_THERE, Cause
@@ -30,7 +33,7 @@ def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
     unwanted = grouped(facts.instances, lambda one: _not_kept(facts, job, one, now))
     staying = any(one.active for one in unwanted.pop("", ()))
     for why, instances in unwanted.items():
-        if job.whole or not staying:
+        if earlier_releases.whole_job(facts) or not staying:
             yield Fail(why, given_back=True)
             return
         yield Retire(why, instances)
@@ -41,7 +44,7 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
     if not one.active:
         return one.detail if one.cause == Cause.NODE_LOST and one.desired in WANTED else ""
     silent_s = (now - job.confirmed_at).total_seconds()
-    if one.desired is Desired.HOLD:
+    if one.phase is Phase.HELD:
         expired = job.committed_until is not None and now > job.committed_until
         return "its orchestrator did not start it before the commit expired" if expired else ""
     if one.leased and 0 < job.lease_s < silent_s:
@@ -56,7 +59,7 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
 def fail(facts: Facts, now: datetime) -> Iterator[Action]:
     """Fail a deployment that cannot be launched. Once it has run, it fails only when nothing is left of it."""
     # The orchestrator decides about a launch, unless it expects its provider to do so.
-    if not facts.launching or (facts.job is not None and not facts.job.whole):
+    if not facts.launching or (facts.job is not None and not earlier_releases.whole_job(facts)):
         return
     if action := _forbidden(facts) or _late(facts, now) or _broken(facts) or _unplaced(facts, now):
         spared = [str(one) for one in facts.predecessors if not one.stopping]

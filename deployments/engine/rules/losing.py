@@ -12,17 +12,20 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, MarkLost, WriteOff
+from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.subjects import Instance, Machine, Part
 from deployments.remote.rules.leases import patience
 from deployments.rules.failures import Cause
-from deployments.rules.states import Desired
 from node.pages.rules.formats import span
 
 
 def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
     """Count a site with instances as lost when it has been silent for longer than any lease that it may have."""
-    begun = (one for one in facts.live if one.site and one.desired is not Desired.HOLD)
+    begun = (one for one in facts.live if one.site and one.phase is not Phase.HELD)
     for site, there in grouped(begun, lambda one: one.site).items():
         part = facts.parts[site]
         # Requests for its state renew the lease only if no instance keeps that for ever.
@@ -62,9 +65,8 @@ def _long_lost(machine: Machine, now: datetime) -> bool:
 
 def _fenced(facts: Facts, instance: Instance) -> bool:
     """Say whether an instance does not run on a node that is cut off. A pinned one does, and waits for its node."""
-    if facts.job is not None and facts.job.whole:
-        # Such a job can only end as a whole.
-        return facts.job.lease_s > 0 and all(wanted.redeploy for wanted in facts.version.values())
+    if earlier_releases.whole_job(facts):
+        return earlier_releases.job_fenced(facts)
     return not instance.begun or instance.fenced
 
 

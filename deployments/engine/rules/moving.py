@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, BeginMove, CopyRest, CopyVolumes
+from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.retiring import may_move
 from deployments.ensemble.model import AllocationType
 from deployments.rules.states import TransferState
@@ -24,9 +25,8 @@ def on_notice(facts: Facts, now: datetime) -> Iterator[Action]:
     if facts.moved_at is not None and now < facts.moved_at + timedelta(seconds=NUMBERS.move_again_s):
         return
     free = [one for one in told if not (facts.outdated(one) or facts.version[one.name].pinned)]
-    # A site of an earlier release cannot send volumes, and a task without any gains nothing by leaving early.
-    able = (one for one in free if not facts.whole(one))
-    specs = {one: facts.version[one.name].spec for one in able}
+    specs = {one: facts.version[one.name].spec for one in free if earlier_releases.sends_volumes(facts, one)}
+    # A task without volumes gains nothing by leaving early.
     leaving = [one for one, spec in specs.items() if spec.type == AllocationType.SERVICE or spec.volumes]
     if leaving:
         yield BeginMove(leaving[0].notice, {one.node: one.machine for one in leaving})

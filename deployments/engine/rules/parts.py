@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, LiftLease, Release
+from deployments.engine.rules import earlier_releases
 from deployments.engine.subjects import Part
 from deployments.rules.states import Desired, PartState
 
@@ -17,8 +18,7 @@ def lift_leases(facts: Facts, now: datetime) -> Iterator[Action]:
     if facts.launching:
         return
     leased = [one for one in facts.active if one.site and one.leased and one.desired is Desired.RUN]
-    # A site that cannot change a part has one lease for all of it.
-    bound = {one.site for one in leased if facts.whole(one) and one.redeploy}
+    bound = earlier_releases.leased_as_a_whole(facts, leased)
     staying = (one for one in leased if one.site not in bound and not one.redeploy)
     if started := tuple(one for one in staying if facts.confirmed(one)):
         yield LiftLease("they have started, and do not move if their site is lost", started)

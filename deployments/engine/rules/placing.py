@@ -7,9 +7,12 @@ from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Won
-from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain, StopPredecessors
-from deployments.engine.rules import together
+from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain
+from deployments.engine.rules import earlier_releases, together
 from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.subjects import Machine
 from deployments.rules.reasons import queued_for, sentence
 from deployments.rules.states import Desired, Status
@@ -51,7 +54,7 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     answering = (part for part in facts.parts.values() if not (part.lost_at or part.tries or part.refusal))
     if any(awaited(part, now) for part in answering):
         return ()
-    leaving = {one.node for one in facts.live if one.retired and one.current}
+    leaving = {one.node for one in facts.in_phase(Phase.RETIRING) if one.current}
     if leaving and facts.launching:
         return ()
     waiting = together.unplaceable(facts, leaving, now)
@@ -118,10 +121,7 @@ def _bid(machines: dict[str, Machine], nodes: tuple[str, ...]) -> str:
 def _wait(facts: Facts, unplaced: Unplaced, now: datetime) -> Iterator[Action]:
     if (action := queueing(facts, unplaced, now)) is None:
         return
-    if unplaced.may_wait and any(one.whole and not one.stopping for one in facts.predecessors):
-        yield StopPredecessors(
-            "the replacement is stop-first: a site of an earlier release has room only afterwards"
-        )
+    yield from earlier_releases.make_room(facts, unplaced)
     yield action
 
 
@@ -134,7 +134,7 @@ def queueing(facts: Facts, unplaced: Unplaced, now: datetime) -> Enqueue | None:
         return Enqueue(reason, unplaced.lines, NUMBERS.executor_outage_s)
     if unplaced.may_wait and facts.queue_wanted:
         return Enqueue(reason, unplaced.lines)
-    if unplaced.may_wait and any(one.whole for one in facts.predecessors):
+    if unplaced.may_wait and earlier_releases.lends_no_room(facts):
         return Enqueue(reason, unplaced.lines, NUMBERS.queue_wait_s)
     return None
 

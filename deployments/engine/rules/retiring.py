@@ -6,18 +6,27 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from deployments.engine.facts import Facts
-from deployments.engine.plan import Action, Discard, Drop, Explain, Retire
-from deployments.engine.rules import turns, wording
-from deployments.engine.rules.groups import grouped
+from deployments.engine.plan import Action, Drop, Explain, Retire
+from deployments.engine.rules import earlier_releases, turns, wording
+from deployments.engine.rules.groups import given_up, grouped
+from deployments.engine.rules.phases import (
+    BESIDE,
+    NEW,
+    Phase,
+)
 from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import Cause
-from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
+from deployments.rules.states import AllocationStatus, Desired
 
 
 def may_move(one: Instance) -> bool:
     """Say whether an instance has ended because of its place, and may get another one."""
-    if one.status is not AllocationStatus.FAILED or one.desired not in WANTED or one.resuming:
+    if one.status is not AllocationStatus.FAILED or one.phase not in (
+        Phase.ABORTED,
+        Phase.ENDED_BESIDE,
+        Phase.ENDED,
+    ):
         return False
     if not one.site:
         return one.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
@@ -40,10 +49,7 @@ def displacement(retired: Iterable[Instance]) -> News | None:
 def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:
     """Undo a round whose commit has failed anywhere: it is all or none."""
     held = tuple(one for one in facts.instances if one.desired is Desired.HOLD)
-    # A site that cannot change a part refuses its start as a whole.
-    refused = tuple(
-        one for one in facts.active if one.site and facts.parts[one.site].state is PartState.REFUSED
-    )
+    refused = earlier_releases.refused(facts)
     failed = [one for one in held if not one.live] + list(refused)
     if not failed:
         return
@@ -54,7 +60,7 @@ def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:
     text = f"commit refused{again}: {who}: {why}"[:1000]
     yield Explain(text, tuple(line for part in parts for line in part.refusal_lines))
     others = (one for one in facts.instances if facts.launching and one.round == failed[0].round)
-    yield from _drop(text, {one.key: one for one in (*held, *refused, *others)}.values())
+    yield from given_up(text, {one.key: one for one in (*held, *refused, *others)}.values())
 
 
 def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -65,13 +71,13 @@ def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
     who = ", ".join(dict.fromkeys(wording.place_of(facts, one) for one in launched if may_move(one)))
     if launched and (why := f"{who} was lost before all of it ran" if who else facts.stalled):
         yield Explain(f"asking for bids again: {why}")
-        yield from _drop(why, launched)
+        yield from given_up(why, launched)
 
 
 def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
     """Give a machine back to its owners. They do not wait until its guests have another place."""
     if not facts.launching:
-        guests = (one for one in facts.active if one.machine.reclaimed and one.desired is not Desired.HOLD)
+        guests = (one for one in facts.active if one.machine.reclaimed and one.phase is not Phase.HELD)
         for machine, there in grouped(guests, lambda one: one.machine).items():
             yield Retire(wording.reclaimed(machine), there)
 
@@ -87,13 +93,12 @@ def displaced(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire an ended instance that somebody starts again, if it cannot do so where it was."""
-    resuming = [one for one in facts.active if one.resuming]
+    resuming = facts.in_phase(Phase.RESUMING)
     if not resuming:
         return
     # An ensemble node is where it was placed last, also if that has ended: its volumes may have moved there.
     placed = sorted((one for one in facts.current.values() if not one.retired), key=lambda one: one.round)
     homes = {one.node: one.machine for one in placed}
-    running = {one.site for one in facts.live if one.active}
 
     def why(one: Instance) -> str:
         if facts.outdated(one):
@@ -102,23 +107,23 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
-        if facts.whole(one) and one.site not in running:
-            return f"{facts.parts[one.site].name} runs an earlier release, which has let its part go"
-        return ""
+        return earlier_releases.not_resumable(facts, one)
 
     yield from (Retire(text, instances) for text, instances in grouped(resuming, why).items() if text)
 
 
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire new instances that are no longer needed."""
-    staying = [one for one in facts.live if not one.retired and not one.new and not facts.outdated(one)]
+    staying = [
+        one for one in facts.in_phase(Phase.BESIDE, Phase.SERVING, Phase.STOPPING) if not facts.outdated(one)
+    ]
     kept = facts.kept_on
 
     def why(one: Instance) -> str:
         before = facts.current.get(one.name, one)
         if facts.outdated(one):
             return "the deployment has another version by now"
-        if facts.update is None and (one.beside or one.name in facts.held_back):
+        if facts.update is None and (one.phase in BESIDE or one.name in facts.held_back):
             return "its update has ended"
         if one.new and one.name in facts.held_back:
             return "the update is paused"
@@ -129,29 +134,18 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
         if one.current:
             return ""
         if before is one or before.retired:
-            return "" if one.live or one.beside else "it could not be prepared"
+            return "it could not be prepared" if one.phase is Phase.ABORTED else ""
         if before.desired is Desired.STOP:
             return "somebody has stopped what it replaces"
         return "" if facts.outdated(before) else "the deployment has another version by now"
 
-    for text, instances in grouped((one for one in facts.instances if one.new or one.beside), why).items():
+    for text, instances in grouped(facts.in_phase(*NEW, *BESIDE), why).items():
         if not text:
             continue
         # An allocation that never ran was not lost, so it is placed only when its turn comes.
         if unborn := tuple(one for one in instances if one.current and one.desired is Desired.STANDBY):
             yield Drop(text, unborn)
-        yield from _drop(text, (one for one in instances if one not in unborn))
-
-
-def whole_parts(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Retire all of a part that a new version changes, if its site cannot change a part."""
-    if facts.update is None and not any(map(facts.outdated, facts.active)):
-        return
-    nodes = facts.nodes_of(facts.missing)
-    for site in dict.fromkeys(one.site for one in facts.active if one.node in nodes and facts.whole(one)):
-        there = (one for one in facts.instances if one.site == site and one.desired in WANTED)
-        name = facts.parts[site].name
-        yield from _drop(f"the update is stop-first: {name} runs an earlier release", there)
+        yield from given_up(text, (one for one in instances if one not in unborn))
 
 
 def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -159,18 +153,37 @@ def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     if facts.move and facts.move.volumes and facts.unprepared:
         return  # all of it pauses together
     reasons: dict[Instance, str] = {}
-    for new in filter(facts.prepared, turns.due(facts, now)):
-        for one in turns.in_way(facts, new):
-            if one.name != new.name and one.machine.id != new.machine.id and new.node in facts.unprepared:
-                continue  # an ensemble node leaves its machine as a whole, so all its successors are prepared first
-            elsewhere = "its ensemble node changes its machine" * (one.machine.id != new.machine.id)
-            needed = one.name != new.name and one.name in new.in_way
-            why = new.gap if needed else turns.gap(facts, new) or elsewhere
+    for node, successors in grouped(
+        filter(facts.prepared, turns.due(facts, now)), lambda one: one.node
+    ).items():
+        for one, why in _in_way_of_node(facts, node, successors):
             reasons.setdefault(
                 one, "its successor is prepared" + (f", and {why}" if facts.update and why else "")
             )
     for text, instances in grouped((one for one in reasons if not one.retired), reasons.__getitem__).items():
         yield Retire(text, instances)
+
+
+def _in_way_of_node(
+    facts: Facts, node: str, successors: Iterable[Instance]
+) -> Iterator[tuple[Instance, str]]:
+    """Yield what has to end for the prepared successors of one ensemble node, each with the reason.
+
+    An ensemble node leaves its machine as a whole. So only the predecessors themselves go before all of it is prepared.
+    """
+    leaves = node not in facts.unprepared
+    for new in successors:
+        for one in turns.in_way(facts, new):
+            elsewhere, neighbour = one.machine.id != new.machine.id, one.name != new.name
+            if elsewhere and neighbour and not leaves:
+                continue
+            if neighbour and one.name in new.in_way:
+                yield one, new.gap
+            else:
+                yield (
+                    one,
+                    turns.gap(facts, new) or ("its ensemble node changes its machine" if elsewhere else ""),
+                )
 
 
 def dropped(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -193,9 +206,3 @@ def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
     moving -= {one.node for one in facts.active}
     if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):
         yield Retire("its ensemble node moves", ended)
-
-
-def _drop(why: str, instances: Iterable[Instance]) -> Iterator[Action]:
-    unretired = (one for one in instances if not one.retired)
-    for held, group in grouped(unretired, lambda one: one.desired is Desired.HOLD).items():
-        yield Discard(why, group) if held else Retire(why, group)

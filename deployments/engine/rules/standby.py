@@ -14,6 +14,9 @@ from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Waiting
 from deployments.engine.plan import Action, AskForBids, CallUp, Commit, Discard, Explain, Prepare, Retire
 from deployments.engine.rules import placing, wording
 from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
@@ -124,7 +127,7 @@ def _unfit(facts: Facts, standby: Standby) -> str:
 
 def place(facts: Facts, now: datetime) -> Iterator[Action]:
     """Take the next step towards a standby that is lacking. Ensemble nodes take turns, one in each round."""
-    if held := tuple(one for one in facts.spares if one.desired is Desired.HOLD and one.live):
+    if held := tuple(one for one in facts.spares if one.phase is Phase.HELD):
         if all(map(facts.confirmed, held)):
             yield Prepare("they are a standby", held)
         return

@@ -18,8 +18,13 @@ from deployments.engine.plan import (
     SwitchOver,
     WriteOff,
 )
-from deployments.engine.rules import together, turns
+from deployments.engine.rules import earlier_releases, together, turns
 from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.phases import (
+    BESIDE,
+    WAITING,
+    Phase,
+)
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, TransferState
@@ -32,7 +37,7 @@ def resume(facts: Facts, now: datetime) -> Iterator[Action]:
     on other ensemble nodes, so it hears of the wish only when they hold.
     """
     waiting: set[str] = set()
-    ended = [one for one in facts.active if one.resuming]
+    ended = facts.in_phase(Phase.RESUMING)
     for one in ended:
         coming = (name for name in awaited_afar(facts, one) if facts.serving(name))
         if one.site and (any(coming) or not waiting.isdisjoint(_dependencies(facts, one))):
@@ -43,11 +48,11 @@ def resume(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let new instances run when it is their turn, and nothing is in their way. Until then they stand by."""
-    new = [one for one in facts.active if one.new]
+    new = list(facts.in_phase(*WAITING))
     if not new:
         return
-    if facts.unlinked or not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
-        new = [one for one in new if one.desired is not Desired.HOLD]
+    if facts.unlinked or not all(facts.confirmed(one) for one in new if one.phase is Phase.HELD):
+        new = [one for one in new if one.phase is Phase.STANDING_BY]
     free = [] if facts.predecessors else _free(facts, new, now)
     for beside, instances in grouped(free, lambda one: not one.current and facts.serving(one.name)).items():
         if beside:
@@ -55,13 +60,11 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
         else:
             yield SwitchOver("their room is committed, and nothing is in their way", instances)
     keys = {one.key for one in free}
-    if held := tuple(one for one in new if one.key not in keys and one.desired is Desired.HOLD):
+    if held := tuple(one for one in new if one.key not in keys and one.phase is Phase.HELD):
         replacing = facts.predecessors or not all(one.current for one in held)
         yield Prepare("what they replace still runs" if replacing else "they wait for others", held)
     if not facts.unprepared and any(not one.stopping for one in facts.predecessors):
-        whole = ", ".join(sorted({facts.parts[one.site].name for one in facts.active if facts.whole(one)}))
-        first = f"the replacement is stop-first: {whole} runs an earlier release, which prepares nothing"
-        yield StopPredecessors(first if whole else "its successor is prepared")
+        yield StopPredecessors(earlier_releases.unprepared(facts) or "its successor is prepared")
 
 
 def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
@@ -71,7 +74,7 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
     move = facts.move
     for one in new:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
-        preparing = one.desired is Desired.STANDBY and not facts.prepared(one)
+        preparing = one.phase is Phase.STANDING_BY and not facts.prepared(one)
         preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
         if one.key not in due or preparing or awaited_afar(facts, one) or turns.in_way(facts, one):
             waiting.add(one.name)
@@ -92,7 +95,7 @@ def awaited_afar(facts: Facts, instance: Instance) -> list[str]:
 
     def holds(name: str) -> bool:
         one = facts.current.get(name)
-        if one is None or one.retired or one.new or one.resuming:
+        if one is None or one.retired or one.new or one.phase is Phase.RESUMING:
             return False
         if one.status is AllocationStatus.FAILED:
             return one.round != instance.round
@@ -107,7 +110,7 @@ def awaited_afar(facts: Facts, instance: Instance) -> list[str]:
 
 def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let an instance that runs beside another take its place, once it is up or the other has ended."""
-    beside = (one for one in facts.instances if one.beside)
+    beside = facts.in_phase(*BESIDE)
     taking = tuple(one for one in beside if turns.passed(facts, one, now) or not facts.serving(one.name))
     if before := tuple(facts.current[one.name] for one in taking if facts.serving(one.name)):
         yield Retire("its successor is up", before)
@@ -120,7 +123,7 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
 
     An instance with `wait_for` waits only for its own dependencies.
     """
-    own = [one for one in facts.live if not one.site and one.desired is Desired.RUN]
+    own = [one for one in facts.in_phase(Phase.BESIDE, Phase.SERVING) if not one.site]
     if all(one.begun for one in own) or facts.predecessors or committing(facts):
         return
     unbegun = [one for one in own if not one.begun]
@@ -130,7 +133,7 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
         yield from (WriteOff(why, instances, Cause.DEPENDENCY_FAILED) for why, instances in doomed.items())
         return
     unready = [one for one in own if one.current and not one.ready and one.name not in facts.unwaited.names]
-    coming = {one.name for one in facts.live if one.new and not facts.serving(one.name)}
+    coming = {one.name for one in facts.in_phase(*WAITING) if not facts.serving(one.name)}
     awaited = {one.name: one for one in unready}
 
     def waits(one: Instance) -> bool:
@@ -141,7 +144,7 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
         )
 
     # A provider may be told to run an instance that replaces one which is still stopping.
-    leaving = {one.name for one in facts.live if one.retired}
+    leaving = {one.name for one in facts.in_phase(Phase.RETIRING)}
     # After the launch, what runs beside an instance has nothing to do with its level.
     level = min(one.level for one in (*unready, *unbegun)) if facts.launching else math.inf
     if able := tuple(

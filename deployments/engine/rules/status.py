@@ -10,6 +10,10 @@ from deployments.engine.facts import Facts, Won
 from deployments.engine.plan import names_of
 from deployments.engine.rules import standby, wording
 from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.phases import (
+    WAITING,
+    Phase,
+)
 from deployments.engine.rules.starting import committing
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
@@ -80,9 +84,9 @@ def _updating(facts: Facts) -> Standing | None:
 
 def _placing(facts: Facts) -> Standing | None:
     """Return the status while something lacks a place; None if everything has one."""
-    held = [one for one in facts.live if one.desired is Desired.HOLD]
+    held = list(facts.in_phase(Phase.HELD))
     if not facts.launching:
-        held += (one for one in facts.live if one.new and facts.current.get(one.name, one).retired)
+        held += (one for one in facts.in_phase(*WAITING) if facts.current.get(one.name, one).retired)
     unsure = committing(facts)
     if not (facts.missing or held or unsure):
         return None
@@ -120,7 +124,7 @@ def _placed(facts: Facts, now: datetime) -> Standing:
         if facts.status is Status.COMMITTING or _starting(facts, now):
             again = facts.status in TERMINAL
             status = Status.PROVISIONING if facts.launching else Status.UPDATING
-            leaving = ", ".join(str(one) for one in facts.live if one.retired and not one.current)
+            leaving = ", ".join(str(one) for one in facts.in_phase(Phase.RETIRING) if not one.current)
             reason = (
                 f"waiting for the end of the former {leaving}" if leaving and not facts.launching else None
             )

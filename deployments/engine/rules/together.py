@@ -9,10 +9,13 @@ from deployments.allocation.rules.recovery import group_may_restart, group_pause
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Retire, Stop
 from deployments.engine.rules import wording
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import OF_THE_MACHINE
-from deployments.rules.states import AllocationStatus, Desired
+from deployments.rules.states import AllocationStatus
 
 
 def after_failure(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -89,5 +92,4 @@ def _unreplaced(facts: Facts, names: tuple[str, ...]) -> list[Instance]:
 
 
 def _has_failed(one: Instance) -> bool:
-    ended = one.status is AllocationStatus.FAILED and one.desired is Desired.RUN
-    return ended and not (one.resuming or may_move(one))
+    return one.phase is Phase.ENDED and one.status is AllocationStatus.FAILED and not may_move(one)

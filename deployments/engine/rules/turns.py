@@ -7,6 +7,13 @@ from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
+from deployments.engine.rules import earlier_releases
+from deployments.engine.rules.phases import (
+    BESIDE,
+    NEW,
+    WAITING,
+    Phase,
+)
 from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.rules.failures import CRASHES
@@ -19,7 +26,7 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
     Nothing that works is touched before the whole version is prepared. Then an allocation waits for those on which it
     depends, and copies go a few at a time. One whose instance is retired already waits for nothing.
     """
-    new = [one for one in facts.active if one.new]
+    new = list(facts.in_phase(*WAITING))
     changing = (one for one in facts.instances if one.desired is Desired.RUN and facts.outdated(one))
     if not new or (facts.update is None and not any(changing)):
         return new
@@ -93,9 +100,8 @@ def gap(facts: Facts, new: Instance) -> str:
         return "no update watches it"
     if facts.move and facts.move.volumes:
         return "the volumes are copied in between"
-    if facts.whole(new):
-        return f"{facts.parts[new.site].name} runs an earlier release"
-    return facts.version[new.name].gap(back=facts.update.back) or (new.gap if new.name in new.in_way else "")
+    of_version = facts.version[new.name].gap(back=facts.update.back)
+    return earlier_releases.gap(facts, new) or of_version or (new.gap if new.name in new.in_way else "")
 
 
 def in_way(facts: Facts, new: Instance) -> list[Instance]:
@@ -108,7 +114,7 @@ def in_way(facts: Facts, new: Instance) -> list[Instance]:
     def hinders(one: Instance) -> bool:
         if facts.move and facts.move.volumes and new.node in facts.move.origins and facts.misplaced(one):
             return True
-        if one.name == new.name and not (one.current and one.active and not gap(facts, new)):
+        if one.name == new.name and (one.phase not in (Phase.SERVING, Phase.RESUMING) or gap(facts, new)):
             return True
         return facts.outdated(one) and (one.name in new.in_way or (together and one in elsewhere))
 
@@ -148,15 +154,12 @@ def passed(facts: Facts, one: Instance, now: datetime, for_s: float = 0.0) -> bo
 
 
 def monitored_s(facts: Facts, one: Instance) -> float:
-    """Return how long an instance has to stay up before its update ends.
-
-    Release 0.1 reports only that a service runs, which is also true for a moment of one that ends at once.
-    """
-    return max(facts.policy(one.name).monitor_s, NUMBERS.allocation_up_again_s if facts.whole(one) else 0.0)
+    """Return how long an instance has to stay up before its update ends."""
+    return max(facts.policy(one.name).monitor_s, earlier_releases.monitored_s(facts, one))
 
 
 def through(facts: Facts, now: datetime) -> bool:
     """Say whether all that is not held back has been replaced, and works."""
-    if facts.missing or any(one.new or one.beside for one in facts.instances if not one.retired):
+    if facts.missing or facts.in_phase(*NEW, *BESIDE):
         return False
     return all(passed(facts, one, now, monitored_s(facts, one)) for one in facts.on_trial)

@@ -12,6 +12,9 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules import standby
+from deployments.engine.rules.phases import (
+    BESIDE,
+)
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
@@ -74,7 +77,9 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
         return  # these are all or nothing
     lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
     # An update is about the whole deployment.
-    suffering = [one for one in _harmed(step.plan) if not (one.beside or wanted_by(step).outdated(one))]
+    suffering = [
+        one for one in _harmed(step.plan) if not (one.phase in BESIDE or wanted_by(step).outdated(one))
+    ]
     for node in {one.node for one in suffering if one.site not in lost and not facts.whole(one)}:
         own = tuple(one for one in facts.instances if one.node == node)
         alone = replace(

@@ -6,6 +6,9 @@ from datetime import timedelta
 
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Conclude, OnAllocations
+from deployments.engine.rules.phases import (
+    Phase,
+)
 from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
@@ -74,7 +77,9 @@ def a_completed_task_runs_again_only_if_it_has_changed(step: Step) -> None:
         return
     done = (one for one in facts.current.values() if one.status is AllocationStatus.COMPLETED)
     for one in (one for one in done if not (facts.outdated(one) or one.retired or facts.whole(one))):
-        assert not step.plan.expected.current[one.name].retired or one.resuming, f"{one.key} is retired"
+        assert not step.plan.expected.current[one.name].retired or one.phase is Phase.RESUMING, (
+            f"{one.key} is retired"
+        )
         assert not any(
             isinstance(each, OnAllocations) and not each.standby and one.name in each.names
             for each in step.plan.actions
