@@ -22,7 +22,7 @@ from deployments.ensemble import units
 from deployments.ensemble.members.container import SIZES
 from deployments.ensemble.problems import Problem
 from deployments.translate import Translation, translate
-from dmsweb.cli.deployment.translate import contents, lister, reader
+from dmsweb.cli.files.compose import contents, lister, reader
 from dmsweb.cli.files.luggage import Luggage
 
 TIMEOUT_S, MEMORY_BYTES = 30, 1 << 30

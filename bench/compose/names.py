@@ -9,7 +9,7 @@ from deployments.translate.notes import Notes, Part
 from deployments.translate.ports import read_ports
 from deployments.translate.project.read import Project
 from deployments.translate.project.variables import DOTENV, variables_of
-from dmsweb.cli.deployment.translate import contents, converted
+from dmsweb.cli.files.compose import contents, converted
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")
 

@@ -16,13 +16,11 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.files.compose_names import DOTENV, NAMES
 
 if TYPE_CHECKING:
     from deployments.translate import Outline
 
-# The files that compose takes without -f, in this folder or the nearest one above.
-NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-DOTENV = ".env"
 PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64
 _ID = re.compile(r"[0-9a-f]{8,64}")

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import click
@@ -17,24 +15,15 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.parse import parse
 from deployments.ensemble.problems import Problem
 from deployments.rules.names import NAME_MAX, name_of
-from deployments.translate import LEFT_OUT, Outline, Translation, outline, services_of, variables_at
+from deployments.translate import LEFT_OUT, Outline, Translation, services_of
 from deployments.translate.allowed import allowance_of, with_one_command
-from deployments.translate.compose import OF_SERVICE
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import DOTENV, NAMES, typed_project
+from dmsweb.cli.deployment.project import typed_project
 from dmsweb.cli.deployment.reading import ensemble_text, warned
-from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
+from dmsweb.cli.files.compose import ComposeFiles, read_compose
 from dmsweb.cli.files.luggage import Luggage
 from node.allowance.rules import EVERYBODY
-
-# The files that compose merges over the one that it has found.
-OVERRIDES = (
-    "compose.override.yml",
-    "compose.override.yaml",
-    "docker-compose.override.yml",
-    "docker-compose.override.yaml",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +37,10 @@ class Source:
     profiles: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     service: str = ""
+
+    def found(self, session: Session) -> ComposeFiles | None:
+        """Return the files that these options mean; None if there are none."""
+        return ComposeFiles.find(self.files, self.profiles, self.env_files, session.output.log)
 
 
 def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -94,10 +87,9 @@ def read_source(
     session: Session, source: Source, luggage: Luggage | None
 ) -> tuple[str, Translation | bytes | None]:
     """Return the first file with the translation of compose files, or with the content of an ensemble."""
-    variables = _variables(source)
-    files = source.files or _found(session, variables)
-    if not files:
+    if (found := source.found(session)) is None:
         raise click.UsageError("name the file with -f; this folder has no compose file")
+    files = found.files
     try:
         content = read_compose(files[0])
     except Refusal:
@@ -106,17 +98,10 @@ def read_source(
         if content is not None and (source.profiles or source.env_files):
             raise click.UsageError(f"--profile and --env-file are for compose files; {files[0]} is none")
         return files[0], content
-    project, folder = typed_project(), project_of(files[0])
-    services = (OF_SERVICE + name for name in (source.service, *project.staying) if name)
+    project = typed_project()
+    services = (source.service, *project.staying)
     convert = partial(
-        converted,
-        files,
-        folder,
-        profiles=[*_profiles(source, variables), *services],
-        name=project.prefix,
-        env_files=_dotenvs(source, folder),
-        content=content,
-        luggage=luggage,
+        found.translation, services=services, name=project.prefix, content=content, luggage=luggage
     )
     done = convert()
     if any(".ports[" in problem.path for problem in done.not_carried):
@@ -129,68 +114,14 @@ def read_source(
 def outline_here(session: Session, source: Source | None = None) -> Outline | None:
     """Return the name and the services of the project that `deploy` takes from `source`; None if there is none."""
     source = source or Source(())
-    files = source.files or _found(session, _variables(source))
-    if not files:
+    if (files := source.found(session)) is None:
         return None
-    folder = project_of(files[0])
-    read = [(name, read_compose(name)) for name in files]
-    variables = _read_variables(_dotenvs(source, folder), folder)
-    found = outline(
-        read,
-        project=folder.name,
-        variables=variables,
-        contents=contents(folder),
-        profiles=_profiles(source, variables),
-    )
+    found = files.outline()
     if found is not None and found.name:
         return replace(found, name=found.name[:NAME_MAX])
     # The whole translation says what is wrong, or names a project whose own name has no Latin letter.
     ensemble = parse(text_of(session, source, strict=False)[0]).required()
     return Outline(name_of(ensemble), tuple(ensemble.allocations))
-
-
-def _profiles(source: Source, variables: Mapping[str, str]) -> frozenset[str]:
-    named = source.profiles or variables.get("COMPOSE_PROFILES", "").split(",")
-    return frozenset(one.strip() for one in named) - {""}
-
-
-def _dotenvs(source: Source, folder: Path) -> tuple[str, ...]:
-    """Return the files with the variables of the project in `folder`; none stands for the `.env` there."""
-    named = source.env_files or _env_files(os.environ)
-    if not source.files and not named and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
-        # The variables of this folder come before those beside the file.
-        return tuple(str(path / DOTENV) for path in (folder, Path.cwd()) if (path / DOTENV).is_file())
-    return named
-
-
-def _env_files(environ: Mapping[str, str]) -> tuple[str, ...]:
-    return tuple(filter(None, environ.get("COMPOSE_ENV_FILES", "").split(",")))
-
-
-def _variables(source: Source) -> Mapping[str, str]:
-    """Return the variables that say which files and profiles count: the caller's, then those of `.env`."""
-    folder = project_of(source.files[0]) if source.files else Path.cwd()
-    return _read_variables(source.env_files or _env_files(os.environ), folder)
-
-
-def _read_variables(named: Sequence[str], folder: Path) -> Mapping[str, str]:
-    if not named and (folder / DOTENV).is_file():
-        named = (str(folder / DOTENV),)
-    return variables_at([(name, read_compose(name)) for name in named], os.environ)
-
-
-def _found(session: Session, variables: Mapping[str, str]) -> tuple[str, ...]:
-    """Return COMPOSE_FILE, or the compose file in this folder or the nearest one above, with its override."""
-    if listed := variables.get("COMPOSE_FILE"):
-        return tuple(listed.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep))
-    for folder in (Path(), *Path.cwd().parents):
-        there = [str(folder / name) for name in NAMES if (folder / name).is_file()]
-        if there:
-            if len(there) > 1:
-                session.output.log(f"{there[0]} is used, not {', '.join(there[1:])}")
-            others = [str(folder / name) for name in OVERRIDES if (folder / name).is_file()]
-            return (there[0], *others[:1])
-    return ()
 
 
 def _told(

@@ -11,6 +11,7 @@ import pytest
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import plan
 from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.deployment.translate import translate_
 
 ENSEMBLE = (Path(__file__).parents[3] / "examples" / "hello.yaml").read_text(encoding="utf-8")
 COMPOSE = "services: {web: {image: nginx}}\n"
@@ -122,6 +123,15 @@ def test_files_profiles_and_variables_are_chosen_as_by_compose(
     text, _ = text_of(Session(), source, strict=True)
     assert [one for one in said if one not in text] == []
     assert [one for one in silent if one in text] == []
+
+
+def test_translate_takes_the_profiles_and_variables_that_deploy_takes(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COMPOSE_PROFILES", "tools")
+    monkeypatch.setenv("COMPOSE_ENV_FILES", "two.env")
+    translate_.main(["compose.yml"], standalone_mode=False)
+    assert capfd.readouterr().out == text_of(Session(), Source(("compose.yml",)), strict=True)[0]
 
 
 def test_the_dotenv_says_which_files_count_also_from_a_folder_below(

@@ -19,8 +19,8 @@ from deployments.formats.bundle import digest_of, unframed
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.formats.ignore import Ignored
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployment.translate import converted
 from dmsweb.cli.files import upload as uploading
+from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import Reader, scan

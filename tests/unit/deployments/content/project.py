@@ -33,7 +33,7 @@ from tests.unit.deployments import world
 PACK = """
 import sys
 from pathlib import Path
-from dmsweb.cli.deployment.translate import converted
+from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import scan
 

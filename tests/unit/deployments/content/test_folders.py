@@ -16,7 +16,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import for_release
 from deployments.translate.compose import translate
 from deployments.translate.notes import Translation
-from dmsweb.cli.deployment.translate import converted
+from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.luggage import Luggage
 from tests.support.require import require
 from tests.unit.deployments.content.conftest import COMPOSE

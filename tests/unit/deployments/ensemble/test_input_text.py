@@ -19,7 +19,7 @@ from deployments.ensemble.text.placeholders import resolve_text
 from deployments.template.library import templates
 from deployments.template.rules import fill, read
 from deployments.translate import translate
-from dmsweb.cli.deployment.translate import FILES_MAX, converted, lister
+from dmsweb.cli.files.compose import FILES_MAX, converted, lister
 from dmsweb.cli.run.run import literal
 from dmsweb.cli.run.single import Single, Unclear, variables
 from tests.support.require import ROOT

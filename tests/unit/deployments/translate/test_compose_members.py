@@ -11,7 +11,7 @@ import pytest
 
 from deployments.translate import Translation, translate
 from deployments.translate.project.shape import SILENT, general_of
-from dmsweb.cli.deployment.translate import converted
+from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.luggage import Luggage
 from tests.support.require import require
 from tests.unit.deployments.translate.test_compose_table import SERVICE

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from bench.compose.trial import completed
-from dmsweb.cli.deployment.translate import converted
+from dmsweb.cli.files.compose import converted
 from tests.support.require import require
 
 

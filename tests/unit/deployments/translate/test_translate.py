@@ -18,7 +18,7 @@ from deployments.ensemble import parse
 from deployments.translate import Translation, translate
 from deployments.translate.project.dotenv import read_dotenv
 from deployments.translate.project.interpolation import Unclear, interpolate
-from dmsweb.cli.deployment.translate import converted
+from dmsweb.cli.files.compose import converted
 from tests.support.examples import examples
 from tests.support.require import ROOT
 

@@ -1,0 +1,206 @@
+"""The one reader of a compose project on this machine: which files, variables and profiles count, and what they say."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+
+from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.rules.refusal import Refusal
+from deployments.translate import Files, Folders, Outline, Translation, outline, translate, variables_at
+from deployments.translate.compose import OF_SERVICE
+from deployments.translate.project.name import VARIABLE as NAME_VARIABLE
+from dmsweb.cli.files.compose_names import DOTENV, NAMES, OVERRIDES
+from dmsweb.cli.files.luggage import Luggage
+
+STREAM = "-"
+# A folder with more entries travels in parts.
+FILES_MAX = 200
+
+
+@dataclass(frozen=True, slots=True)
+class ComposeFiles:
+    """The files of a project, with its profiles. No `env_files` stands for the `.env` beside the first file."""
+
+    files: tuple[str, ...]
+    profiles: frozenset[str]
+    env_files: tuple[str, ...]
+
+    @classmethod
+    def find(
+        cls,
+        files: Sequence[str],
+        profiles: Sequence[str],
+        env_files: Sequence[str],
+        log: Callable[[str], None],
+    ) -> ComposeFiles | None:
+        """Complete the options of a verb as Compose does, from variables and the folder. None if there is no file."""
+        env_files = tuple(env_files or filter(None, os.environ.get("COMPOSE_ENV_FILES", "").split(",")))
+        variables = _variables(env_files, project_of(files[0]) if files else Path.cwd())
+        if not (found := tuple(files) or _found(variables, log)):
+            return None
+        folder = project_of(found[0])
+        if not files and not env_files and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
+            # The variables of this folder come before those beside the file.
+            env_files = tuple(str(one / DOTENV) for one in (folder, Path.cwd()) if (one / DOTENV).is_file())
+        named = profiles or variables.get("COMPOSE_PROFILES", "").split(",")
+        return cls(found, frozenset(one.strip() for one in named) - {""}, env_files)
+
+    def outline(self) -> Outline | None:
+        """Return the project's name and services, which takes less time than its translation."""
+        folder = project_of(self.files[0])
+        return outline(
+            [(name, read_compose(name)) for name in self.files],
+            project=folder.name,
+            variables=_variables(self.env_files, folder),
+            contents=contents(folder),
+            profiles=self.profiles,
+        )
+
+    def translation(
+        self,
+        *,
+        services: Sequence[str] = (),
+        name: str = "",
+        content: bytes | None = None,
+        numbers: Numbers = NUMBERS,
+        luggage: Luggage | None = None,
+    ) -> Translation:
+        """Return the ensemble, with these `services` whatever their profiles are. See `converted` for the rest."""
+        return converted(
+            self.files,
+            project_of(self.files[0]),
+            profiles=[*self.profiles, *(OF_SERVICE + one for one in services if one)],
+            env_files=self.env_files,
+            name=name,
+            content=content,
+            numbers=numbers,
+            luggage=luggage,
+        )
+
+
+def _variables(env_files: Sequence[str], folder: Path) -> Mapping[str, str]:
+    """Return the caller's variables, and those of these files or else of the `.env` in `folder`."""
+    if not env_files and (folder / DOTENV).is_file():
+        env_files = (str(folder / DOTENV),)
+    return variables_at([(name, read_compose(name)) for name in env_files], os.environ)
+
+
+def _found(variables: Mapping[str, str], log: Callable[[str], None]) -> tuple[str, ...]:
+    """Return COMPOSE_FILE, or the compose file in this folder or the nearest one above, with its override."""
+    if listed := variables.get("COMPOSE_FILE"):
+        return tuple(listed.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep))
+    for folder in (Path(), *Path.cwd().parents):
+        there = [str(folder / name) for name in NAMES if (folder / name).is_file()]
+        if there:
+            if len(there) > 1:
+                log(f"{there[0]} is used, not {', '.join(there[1:])}")
+            others = [str(folder / name) for name in OVERRIDES if (folder / name).is_file()]
+            return (there[0], *others[:1])
+    return ()
+
+
+def project_of(file: str) -> Path:
+    """Return the folder in which the relative paths of a compose file begin."""
+    return Path.cwd() if file == STREAM else Path(file).resolve().parent
+
+
+def converted(
+    files: Sequence[str],
+    folder: Path,
+    *,
+    profiles: Sequence[str] = (),
+    env_files: Sequence[str] = (),
+    name: str = "",
+    content: bytes | None = None,
+    numbers: Numbers = NUMBERS,
+    luggage: Luggage | None = None,
+) -> Translation:
+    """Translate compose files on this machine, with its variables. `content` is that of the first, if it is known.
+
+    `luggage` gets the files that must be uploaded; without it they are left out. `name` overrides the project's.
+    """
+    luggage = luggage or Luggage(packs=False)
+    luggage.folder = folder
+    return translate(
+        read_compose(files[0]) if content is None else content,
+        more=[(file, read_compose(file)) for file in files[1:]],
+        project="" if files[0] == STREAM else folder.name,
+        environ={**os.environ, NAME_VARIABLE: name} if name else os.environ,
+        dotenv=[(file, read_compose(file)) for file in env_files] if env_files else None,
+        files=reader(folder),
+        contents=contents(folder),
+        folders=lister(folder),
+        beside=luggage,
+        profiles=frozenset(profiles),
+        numbers=numbers,
+    )
+
+
+def read_compose(file: str) -> bytes:
+    """Return the content of a compose file, or of standard input. Raises Refusal if it cannot be read."""
+    limit = NUMBERS.ensemble_max_bytes + 1
+    try:
+        if file == "-":
+            return sys.stdin.buffer.read(limit)
+        with Path(file).open("rb") as stream:
+            return stream.read(limit)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
+        raise Refusal(
+            "unreadable_file",
+            f"{file}: {reason}",
+            hint="give the path of a file that you may read, or - for standard input",
+        ) from None
+
+
+def lister(folder: Path) -> Folders:
+    """Return a function that lists the files below a folder relative to `folder`, if they are few."""
+
+    def inside(name: str) -> Sequence[str]:
+        root = folder / Path(name).expanduser()
+        paths = list(islice(root.rglob("*"), FILES_MAX + 1)) if root.is_dir() else []
+        if len(paths) > FILES_MAX:
+            return ()
+        return sorted(str(path.relative_to(root)) for path in paths if path.is_file())
+
+    return inside
+
+
+def reader(folder: Path) -> Files:
+    """Return a function that reads text files relative to `folder`, up to the size limit of an ensemble."""
+    read = contents(folder)
+
+    def text(name: str) -> str | None:
+        try:
+            data = read(name)
+            return None if data is None or len(data) > NUMBERS.ensemble_max_bytes else data.decode("utf-8")
+        except (Refusal, UnicodeDecodeError):
+            return None  # the file travels in parts, or the translation says that it cannot
+
+    return text
+
+
+def contents(folder: Path) -> Callable[[str], bytes | None]:
+    """Return a function that reads files relative to `folder`, as `read_compose` does; None for a missing one."""
+
+    def read(name: str) -> bytes | None:
+        try:
+            path = folder / Path(name).expanduser()
+            mode = path.stat().st_mode
+        except (OSError, ValueError, RuntimeError):
+            return None
+        if stat.S_ISFIFO(mode):
+            detail = f"{name} is a named pipe, and reading it might never end"
+            raise Refusal(
+                "unreadable_file", detail, hint="make it a file; --env-file reads a pipe in place of .env"
+            )
+        # A folder .env is often a virtual environment.
+        return read_compose(str(path.absolute())) if stat.S_ISREG(mode) else None
+
+    return read
