@@ -19,7 +19,7 @@ from deployments.change.rules.difference import Difference, difference, with_unr
 from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
 from deployments.engine.advance import locked
-from deployments.engine.update.changes import change_to, refuse_change
+from deployments.engine.update.changes import change_to, refuse_change, refuse_leaving_volumes
 from deployments.engine.wishes import deployment_start
 from deployments.ensemble import Parsed
 from deployments.ensemble.copies import names_adopted
@@ -82,6 +82,7 @@ def change_of(
         config = Bounds(deployment, author).demand(ensemble, config)
     refuse_unready(owner, deployment.orchestrator, config)
     refuse_second_writer(owner, deployment.name, config, but=[deployment.pk, *deployment.predecessors])
+    refuse_leaving_volumes(deployment, config)
     known = {name for node in wanted.nodes for name in names_mounted(wanted, node)}
     volumes = [
         Told(one.name, one.exists) if guest else one  # the rest speaks of the owner's other volumes

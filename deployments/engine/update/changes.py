@@ -16,6 +16,7 @@ from deployments.engine.plan import OnUpdate
 from deployments.engine.update import course
 from deployments.engine.update.moves import is_lost
 from deployments.engine.wishes import deployment_start, refuse_job
+from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.open.publishing import publications_follow
 from deployments.rules import states
@@ -24,6 +25,7 @@ from deployments.rules.states import GOING_BACK, Desired, UpdateState
 from deployments.services.timeline import announce, record
 from deployments.submit import deadline_seconds
 from deployments.version.selectors import ensemble_in, has_run
+from deployments.volume.places import places_of, shown
 from node.models import Node
 
 
@@ -104,6 +106,29 @@ def _tied_elsewhere(deployment: Deployment) -> dict[str, Node]:
         for name, one in there.items()
         if name in nodes and nodes[name].peer not in ("", one.peer_id)
     }
+
+
+def refuse_leaving_volumes(deployment: Deployment, ensemble: Ensemble) -> None:
+    """Raise Refusal if a version would take what runs to another machine without its volumes.
+
+    Only an ensemble node that keeps its name moves. In a compose file, a first `peer` also gives the service a new one.
+    """
+    rows = deployment.allocations.filter(desired=Desired.RUN).exclude(status__in=states.ALLOCATION_TERMINAL)
+    for row in rows.select_related("node").defer("spec"):
+        node = ensemble.node_of(row.name)
+        if node is None or node.name == row.ensemble_node or node.peer in ("", row.node.peer_id):
+            continue
+        place = places_of(deployment.owner, ensemble, deployment.name, deployment.pk)[node.name]
+        left = {shown(one) for one in place.on(row.node.peer_id)} - set(map(shown, place.on(node.peer)))
+        if left and not is_lost(deployment, row.node):
+            raise Refusal(
+                "volumes_left_behind",
+                f"{row.name} gets another ensemble node and another peer at once, so it would begin without "
+                f"{', '.join(sorted(left))}",
+                status=409,
+                hint=f"first take the volumes there: {DMS} move {deployment.pk[:8]} --to {node.peer}; or first apply "
+                f"the node {node.name} without its peer",
+            )
 
 
 def _keys(origins: Mapping[str, Node]) -> dict[str, str]:

@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.change.services import change_of
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.facts import Unplaced
 from deployments.engine.observe import observe
@@ -278,6 +279,20 @@ def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
     assert places(row) == {"db": there, "web": there} and volumes() == {there}
     move(row, here.peer_id)
     assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
+
+
+def test_another_peer_under_another_name_of_the_node_is_refused_until_the_volumes_are_there(
+    here: Node,
+) -> None:
+    row, there = shop(here), another()
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"] = {"renamed": given["nodes"]["here"] | {"peer": there.peer_id}}
+    ensemble, text = world.parse_or_refuse(given)
+    with pytest.raises(Refusal) as refused:
+        change_of(row, row.owner, ensemble, source=text)
+    assert refused.value.code == "volumes_left_behind"
+    Volume.objects.create(node=there, owner=row.owner, name="data")
+    assert change_of(row, row.owner, ensemble, source=text).difference
 
 
 def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> None:
