@@ -155,7 +155,8 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.peer if spec.type == AllocationType.SERVICE else "",
         node.redeploys,  # only a new instance gets a lease
         node.location and asdict(node.location),
-        spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
+        # A container cannot hand its port to a front. Unless the number is fixed, the front gets another one.
+        spec.fronted and any(port.public for port in node.ports_by_allocation.get(name, ())),
         content_of(spec),
         spec.revision,
         ensemble.egress,  # its machine may have no firewall

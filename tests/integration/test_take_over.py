@@ -23,12 +23,13 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.change.services import change_apply, change_of
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.members.container import UNNAMED
+from deployments.ensemble.members.container import KEEP, UNNAMED
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from tests.integration.turns import Site, container, row, site
 from tests.support import versions
+from tests.support.services import free_port
 from tests.unit.deployments import world
 from workers.allocation import names, reconciliation
 from workers.executors.docker.names import tool
@@ -45,6 +46,7 @@ PORTS = [
     {"public": 0, "private": 8080, "allocation": "web", "address": "127.0.0.1"},
     {"public": 0, "private": 5353, "allocation": "web", "address": "127.0.0.1", "protocol": "udp"},
 ]
+FETCH = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1]).read())"
 RESOLVE = "import socket, sys; print(*socket.gethostbyname_ex(sys.argv[1])[2])"
 
 
@@ -289,6 +291,36 @@ def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(s
         shop.apply(web=web("v2", replicas=2, healthcheck=check), proxy=proxy())
         shop.settled()
     assert set(seen) == {"v1", "v2"}, seen
+
+
+def test_a_second_copy_leaves_the_first_its_container_and_its_port(shop: Shop):
+    shop.ports = PORTS[:1]
+    shop.deploy(web=web("v1", healthcheck=CHECK))
+    first, place = shop.container(shop.row("web")).id, shop.public("web")
+    with visited(place) as seen:
+        shop.apply(web=web("v1", replicas=2, healthcheck=CHECK))
+        shop.settled()
+    assert (set(seen), shop.container(shop.row("web")).id) == ({"v1"}, first)
+    reconciliation.compare(shop.site.node)
+    common = shop.public("web-2")
+    assert len({get(common) for _ in range(4)}) == 2
+
+    shop.apply(web=web("v2", replicas=2, healthcheck=CHECK))
+    shop.settled()
+    reconciliation.compare(shop.site.node)
+    assert (shop.public("web"), shop.public("web-2")) == (place, common)
+    assert [len({get(one) for _ in range(4)}) for one in (place, common)] == [2, 2]
+
+
+@pytest.mark.parametrize(("kept", "answer"), [(False, "v1"), (True, "refused")])
+def test_a_neighbour_reaches_a_fixed_public_port_by_name_unless_the_file_is_for_compose(
+    shop: Shop, kept, answer
+):
+    public = free_port()
+    shop.ports = [PORTS[0] | {"public": public}]
+    shop.deploy(web=web("v1", execution={KEEP: kept} if kept else {}), caller=running("sleep", "600"))
+    _, said = shop.container(shop.row("caller")).exec_run(["python3", "-c", FETCH, f"http://web:{public}/"])
+    assert answer in said.decode()
 
 
 def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):

@@ -99,7 +99,8 @@ class Neighbours:
         sharing = list(self._sharing(new)) if new.ports else []
         self._with_ports += [new] if new.ports else []
         had: dict[tuple[int, str], int] = {}
-        for one in (*(one for one in sharing if one.shares_front(new)), *same_name, new, *self._renamed(new)):
+        # Its own ports come first: a copy that began alone has others than the front of the later ones.
+        for one in (*same_name, new, *(one for one in sharing if one.shares_front(new)), *self._renamed(new)):
             had = one.given | had
         drawn = [port for port in new.ports if not port.public]
         former = tuple(had.get((port.private, port.protocol), 0) for port in drawn)

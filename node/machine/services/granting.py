@@ -84,16 +84,18 @@ def _ports(asked: Asked, reasons: list[Reason]) -> dict[str, list[int]]:
         with _noting(reasons):
             allocator(item).allocate_ports(item.allocation_id, item.static_ports)
             ports[item.allocation_id] += item.static_ports
-    drawn: dict[tuple[str, ...], Sequence[int]] = {}
+    # Items with the same names get the same numbers, unless they had different ones.
+    drawn: dict[tuple[tuple[str, ...], tuple[int, ...]], Sequence[int]] = {}
     for item in sorted(asked.items, key=lambda one: not any(one.former_ports)):
         if item.dynamic_ports and not reasons:
-            former = drawn.get(item.port_names, item.former_ports)
+            had = tuple(filter(None, item.former_ports))
+            former = drawn.get((item.port_names, had), item.former_ports)
             with _noting(reasons):
                 got = allocator(item).allocate_random(
                     item.allocation_id, item.dynamic_ports, item.port_names, former
                 )
                 ports[item.allocation_id] += got
-                drawn[item.port_names] = got
+                drawn[item.port_names, had] = drawn[item.port_names, ()] = got
     return ports
 
 
