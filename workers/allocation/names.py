@@ -49,9 +49,9 @@ def arranged(deployment_id: str) -> None:
 
 
 def follow(allocation: Allocation) -> None:
-    """Arrange the names after the start or the end of an instance. A launch without fronts changes none."""
+    """Arrange the names after the start or the end of an instance. A launch without fronts or ports changes none."""
     launched = allocation.deployment.running_at is not None
-    if allocation.executor in WITH_NAMES and (launched or allocation.workload.fronted):
+    if allocation.executor in WITH_NAMES and (launched or allocation.ports or allocation.workload.fronted):
         arranged(allocation.deployment_id)
     elif allocation.executor in WITH_NAMES:
         joining.follow(allocation.deployment_id)

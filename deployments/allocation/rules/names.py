@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.members.networks import IN_NETWORKS, USUAL, Attachment, Network, attachments_of
 from deployments.ensemble.model import HOST_NETWORK, AllocationSpec, Ensemble
 from deployments.rules.ports import PortBinding
@@ -40,6 +41,20 @@ def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
     return Naming(spec.name, (dns_name,), fronted=True, of_front=common, places=places)
 
 
+def redirects_of(ensemble: Ensemble, name: str) -> tuple[PortBinding, ...]:
+    """Return the fixed public ports at which an allocation answers to its neighbours, too.
+
+    NuNet DMS binds them at the allocation's address. Compose does not, and its services keep their containers.
+    """
+    spec, node = ensemble.allocations.get(name), ensemble.node_of(name)
+    if spec is None or node is None or spec.execution.params.get(KEEP):
+        return ()
+    ports = node.ports_by_allocation.get(name, ())
+    taken = {(port.private, port.protocol) for port in ports}
+    fixed = (port for port in ports if port.public and (port.public, port.protocol) not in taken)
+    return tuple(dict.fromkeys(PortBinding(port.public, port.private, port.protocol) for port in fixed))
+
+
 def chosen_beside(ensemble: Ensemble, name: str) -> tuple[Attachment, ...]:
     """Return the places in subnets of the ensemble's choice that an allocation and its neighbours have."""
     node = ensemble.node_of(name)
@@ -56,6 +71,9 @@ class Member:
     service: str
     naming: Naming
     ports: tuple[PortBinding, ...] = ()
+    redirects: tuple[
+        PortBinding, ...
+    ] = ()  # neighbours reach these private ports by their public numbers, too
     current: bool = True
     leaving: bool = False
     running: bool = True
@@ -83,13 +101,16 @@ class Front:
 class Layout:
     """The wanted layout of a deployment on a node: the `named` instances answer to their names.
 
-    `networks` has the keys of the networks in which it has instances.
+    `networks` has the keys of the networks in which it has instances. `redirects` has those of each running instance;
+    they are needless while the deployment is `alone`, with one allocation, and has no router.
     """
 
     named: Mapping[str, Naming] = field(default_factory=dict)
     fronts: tuple[Front, ...] = ()
     live: frozenset[str] = frozenset()
     networks: frozenset[str] = frozenset()
+    redirects: Mapping[str, tuple[PortBinding, ...]] = field(default_factory=dict)
+    alone: bool = False
 
     def names_in(self, key: str) -> dict[str, tuple[str, ...]]:
         """Return the names in the network with this key, by the ids of the instances and fronts that have them."""
@@ -101,7 +122,7 @@ class Layout:
         } | {front.id: front.names for front in self.fronts if front.network.key == key}
 
 
-def layout_of(members: Sequence[Member]) -> Layout:
+def layout_of(members: Sequence[Member], *, alone: bool = False) -> Layout:
     """Return the layout for the instances of one deployment, which come from the oldest to the newest.
 
     An instance gets its names when it is ready, or when no other one of its service could answer.
@@ -118,7 +139,10 @@ def layout_of(members: Sequence[Member]) -> Layout:
     }
     fronts = (front for service, kin in services.items() for front in _fronts(service, kin))
     networks = (place.network.key for one in members for place in one.naming.places)
-    return Layout(named, tuple(fronts), frozenset(one.id for one in members), frozenset(networks))
+    redirects = {one.id: one.redirects for one in members if one.redirects and one.running}
+    return Layout(
+        named, tuple(fronts), frozenset(one.id for one in members), frozenset(networks), redirects, alone
+    )
 
 
 def _fronts(service: str, kin: Sequence[Member]) -> Iterator[Front]:

@@ -8,29 +8,33 @@ from uuid import UUID
 from django.db.models import Q
 
 from deployments.allocation.rules.health import UNREADY
-from deployments.allocation.rules.names import Layout, Member, layout_of, naming_of
+from deployments.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
+from deployments.ensemble.members.container import KEEP
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.version.selectors import ensemble_in
 from node.wake import node_queue, wake
 
 ARRANGE = "workers.tasks.execute.arrange"
 WITH_NAMES = ("docker", "vm")
 Status = Allocation.Status
-# Only the deployments of such instances have fronts, or names that have changed hands.
+# Only the deployments of such instances have fronts, redirected ports, or names that have changed hands.
 CHANGING = Q(executor__in=WITH_NAMES) & (
     Q(prepared_at__isnull=False)
     | Q(replaces__isnull=False)
     | Q(spec__has_key="copy_of")
     | Q(spec__has_key="update")
+    | (Q(ports__0__has_key="public") & ~Q(spec__execution__params__has_key=KEEP))
 )
 
 
 def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> Layout:
     """Return the layout of a deployment on a node. The instances `ready` are about to count as up."""
     rows = Allocation.objects.filter(deployment=deployment_id, node=node_id, executor__in=WITH_NAMES)
-    members = []
+    members, alone = [], True
     for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
-        spec = row.workload
+        spec, ensemble = row.workload, ensemble_in(row.version_id)
+        alone &= len(ensemble.allocations) == 1
         if naming := naming_of(spec, row.dns_name):
             up = row.up_at is not None or row.pk in ready
             members.append(
@@ -39,6 +43,7 @@ def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) ->
                     service=spec.service,
                     naming=naming,
                     ports=row.bindings,
+                    redirects=redirects_of(ensemble, row.name) if row.executor == "docker" else (),
                     current=row.current,
                     in_group=spec.group,
                     leaving=row.stopping,
@@ -46,7 +51,7 @@ def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) ->
                     ready=up and row.health not in UNREADY,
                 )
             )
-    return layout_of(members)
+    return layout_of(members, alone=alone)
 
 
 def changing(deployment_id: str, node_id: UUID) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -14,6 +15,7 @@ from deployments.allocation.rules.names import Front, Layout, Naming
 from deployments.allocation.rules.readiness import open_ports
 from deployments.ensemble.members.networks import Attachment, Network, attachments_of
 from deployments.ensemble.model import HOST_NETWORK
+from deployments.rules.ports import PortBinding
 from workers.executors.base import LABEL, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Entry, Page
@@ -21,13 +23,14 @@ from workers.executors.docker.names.fronts import Fronts
 from workers.executors.docker.names.routes import name_servers
 from workers.executors.docker.names.seats import FRONT, Listed, Seats, holder_of
 from workers.executors.docker.names.separate import Bridge, Bridges
-from workers.executors.docker.names.tool import Step, Tool
+from workers.executors.docker.names.tool import Failed, Step, Tool
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.rules.seat import KEY, Seat, names_in
 from workers.executors.docker.terminal import is_in
 
+logger = logging.getLogger(__name__)
 SOCKETS: Final = ("tcp", "tcp6", "udp", "udp6")
 # The engine asks at most three name servers.
 FALLBACKS_MAX: Final = 2
@@ -56,6 +59,7 @@ class Keeper:
         self._seats = Seats(engine, home)
         self._tool = Tool(engine, node_did, home / "run" / "base-image.lock")
         self._fronts = Fronts(engine, self._seats, self._tool, node_did, bind_address)
+        self._redirected: dict[str, set[str]] = {}  # the containers of each deployment
 
     def admit(self, request: ExecutionRequest) -> None:
         """Raise ExecutorError if the execution is certain not to get one of its networks."""
@@ -174,8 +178,22 @@ class Keeper:
                     heirs.setdefault(one.heir.holder, {})[bridge] = one
             for holder, inherited in heirs.items():
                 self._inherit(deployment_id, running[holder], inherited)
+            for holder in layout.redirects.keys() & running.keys() if part or not layout.alone else ():
+                self._redirect(deployment_id, running[holder]["Id"], layout.redirects[holder])
         if faults:
             raise faults[0]
+
+    def _redirect(self, deployment_id: str, container: str, ports: Sequence[PortBinding]) -> None:
+        """Let a container answer at its public ports, too. Each attempt of such an allocation has a new container."""
+        done = self._redirected.setdefault(deployment_id, set())
+        if container in done or self._tool.lacking(deployment_id):
+            return
+        pairs = [(one.protocol, one.public, one.private) for one in ports]
+        try:
+            self._tool.beside(deployment_id, container, ("redirect", pairs))
+        except Failed as fault:  # the private ports work, so this must not hold up a take-over
+            logger.warning("redirecting the public ports of %s: %s", deployment_id, fault.detail)
+        done.add(container)
 
     def _give_names(self, bridge: Bridge, layout: Layout, running: Mapping[str, Listed]) -> Page:
         """Give the containers in a network the names that were withheld. Return the addresses that still matter."""
@@ -282,6 +300,7 @@ class Keeper:
             self._have_fronts(deployment_id, Layout())
         self._bridges.remove(deployment_id)
         self._seats.book.drop(deployment_id)
+        self._redirected.pop(deployment_id, None)
 
     def _listed(self, deployment_id: str) -> list[Listed]:
         marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}"]

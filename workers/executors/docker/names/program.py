@@ -162,6 +162,19 @@ def accept(own: dict[str, str]) -> None:
     _load("dms_heir", *_chain("dms_heir", "nat", PREROUTING, -100, *rules))
 
 
+def redirect(ports: list[tuple[str, int, int]]) -> None:
+    """Lead what arrives for the first port of each pair to the second one, unless a socket has the first."""
+    rules = [_step("socket", _numbered(0, 1)) + _verdict(ACCEPT)]
+    for protocol, first, second in ports:
+        number = socket.IPPROTO_UDP if protocol == "udp" else socket.IPPROTO_TCP
+        arrives = _step("meta", _numbered(1, 16)) + _equals(bytes([number]))
+        arrives += _step("payload", _numbered(1, 2, 2, 2)) + _equals(struct.pack("!H", first))
+        port = _step("immediate", _attribute(1, 1), _nested(2, _attribute(1, struct.pack("!H", second))))
+        rules.append(arrives + port + _step("nat", _numbered(1, socket.AF_INET), _attribute(5, 1)))
+    # It comes before `accept`, which would translate only the address.
+    _load("dms_public", *_chain("dms_public", "nat", PREROUTING, -110, *rules))
+
+
 def announce(addresses: list[str]) -> None:
     """Answer the neighbours' questions for these addresses and no further ones, and correct what they remember."""
     local = struct.pack("BBBBBBBBI", socket.AF_INET, 32, 0, 0, 255, 77, 254, 2, 0)  # proto 77 marks ours
@@ -313,7 +326,7 @@ def show(files: list[str]) -> None:
 
 
 STEPS: dict[str, Callable[..., None]] = {
-    step.__name__: step for step in (balance, accept, announce, relay, look_up, divert, drain, show)
+    step.__name__: step for step in (balance, accept, redirect, announce, relay, look_up, divert, drain, show)
 }
 
 if __name__ == "__main__":
