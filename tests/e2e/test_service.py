@@ -123,7 +123,7 @@ def lab() -> Iterator[Lab]:
         assert answer["url"] == f"https://{first.address}:8765"
         assert "/login/link/" in answer["login"]
         page = second.run("curl", "-sk", "--max-time", "60", answer["login"]).stdout
-        assert "dmsweb" in page
+        assert "Log in with this link" in page
         link = found.dms("invite", "--worker", "--node", "beta")["Link"]
         joined = json.loads(source(second, "install", "--join", link, "--node", "beta", "--json").stdout)
         assert joined["node"] == "beta"
