@@ -23,12 +23,13 @@ from deployments.formats.entries import FOLDER, LINK, text_of
 from deployments.formats.ignore import Ignored
 from deployments.formats.repository import Repository
 from deployments.formats.results import Left
-from deployments.models import Allocation, Array, Hook, Schedule, Version, VmImage
+from deployments.models import Allocation, Array, Hook, Version, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules.events import EventKind
 from deployments.rules.states import ArrayState
 from deployments.services.timeline import record
 from deployments.version.selectors import earlier_in_use, versions_in_use, versions_kept
+from deployments.waiting import planned
 from node.machine.rules.quantities import show_bytes
 from node.selectors import host_node
 
@@ -140,9 +141,10 @@ def files_in_use() -> set[str]:
     # A hook starts an ended deployment again, and finds its repositories in its files.
     hooked = _files_of(Version.objects.filter(pk__in=Hook.objects.values("deployment__version")))
     # The tasks of an array that are not done may run, also long after its end.
-    arrays = Array.objects.exclude(state=ArrayState.COMPLETED)
-    later = _files_of(arrays) | _files_of(Schedule.objects.exclude(ensemble={}))
-    return _files_of(versions_in_use(deployments)) | later | earlier | hooked | set(named)
+    retried = _files_of(Array.objects.exclude(state=ArrayState.COMPLETED))
+    specs = (spec for work in planned() for spec in work.ensemble.allocations.values())
+    later = {one for spec in specs for one in _files(spec.execution.params)}
+    return _files_of(versions_in_use(deployments)) | later | retried | earlier | hooked | set(named)
 
 
 def files_kept() -> set[str]:
@@ -150,7 +152,7 @@ def files_kept() -> set[str]:
     return _files_of(versions_kept(startable_deployments()))
 
 
-def _files_of(rows: QuerySet[Version] | QuerySet[Array] | QuerySet[Schedule]) -> set[str]:
+def _files_of(rows: QuerySet[Version] | QuerySet[Array]) -> set[str]:
     documents = rows.values_list("ensemble", flat=True).iterator()
     bodies = (body for document in documents for body in document["V1"]["allocations"].values())
     return {digest for body in bodies for digest in _files(body["execution"].get("params") or {})}

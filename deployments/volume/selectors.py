@@ -144,8 +144,10 @@ def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
     """Return the work that will mount each volume later. Of several with one name, it takes the one used last."""
     named: dict[tuple[int, str], dict[str, Planned]] = {}
     for one in planned({row.owner_id for row in volumes if row.owner_id}):
-        for item in (item for spec in one.ensemble.allocations.values() for item in spec.volumes):
-            named.setdefault((one.by.owner_id, item.src), {})[one.by.pk] = one
+        for spec in one.ensemble.allocations.values():
+            uploads = [FILES_VOLUME] if bundles_of(spec.execution.params) else []
+            for name in (*(item.src for item in spec.volumes), *uploads):
+                named.setdefault((one.by.owner_id, name), {})[one.by.pk] = one
     found: dict[int, list[Planned]] = {row.pk: [] for row in volumes}
     if named:
         rows = Volume.objects.filter(owner__in={key[0] for key in named}, name__in={key[1] for key in named})
@@ -154,6 +156,12 @@ def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
         )
         last = {(owner, name): pk for owner, name, pk in rows.values_list("owner", "name", "pk")}
         found |= {pk: list(named[key].values()) for key, pk in last.items() if key in named and pk in found}
+        # Nobody knows on which node the uploads will be needed.
+        found |= {
+            row.pk: list(named.get((row.owner_id or 0, row.name), {}).values())
+            for row in volumes
+            if row.name == FILES_VOLUME
+        }
     return found
 
 

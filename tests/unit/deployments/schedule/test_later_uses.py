@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
+from deployments.files.services import files_in_use
 from deployments.image.selectors import images_awaited_on
+from deployments.models import Schedule
 from node.models import Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.change.conftest import service, shop
@@ -30,6 +32,19 @@ def test_the_volume_and_the_image_of_later_work_stay(clock: Clock, volume: Volum
     refusal = scene.refusal(DELETE, Name="shop_data")
     assert refusal.code == "volume_mounted" and f"the {kind} nightly" in refusal.detail
     assert images_awaited_on(scene.node) == {"job:7"}
+
+
+def test_the_uploads_of_a_schedule_stay(clock: Clock) -> None:
+    scene, digest = clock.scene, "0" * 64
+    Volume.objects.create(node=scene.node, owner=scene.alice, folder="f", name=".files")
+    clock.set(tree=TREE)
+    schedule = Schedule.objects.get()
+    schedule.ensemble["V1"]["allocations"]["job"]["execution"]["params"]["files"] = [
+        {"path": "/in", "bundle": digest}
+    ]
+    schedule.save()
+    assert files_in_use() == {digest}
+    assert scene.refusal(DELETE, Name=".files").code == "volume_mounted"
 
 
 def test_an_older_copy_of_that_volume_can_go(clock: Clock, volume: Volume) -> None:
