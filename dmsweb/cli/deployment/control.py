@@ -18,7 +18,13 @@ from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import called, deployment_argument, meant, meant_with_services
+from dmsweb.cli.deployment.project import (
+    called,
+    deployment_argument,
+    meant,
+    meant_with_services,
+    refuse_anothers,
+)
 from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
 from dmsweb.cli.deployment.waiting import TERMINAL, rest, tell_end
 from node.machine.rules.quantities import show_bytes
@@ -126,7 +132,9 @@ def delete(
     session: Session, deployment: str, stops: bool, volumes: bool, dry_run: bool, timeout: float
 ) -> None:
     """Invoke /dms/node/deployment/delete."""
-    deployment = meant(session, deployment)
+    if not deployment:
+        deployment = meant(session, "")
+        refuse_anothers(session, deployment)
     answer = _delete(session, deployment, stops=stops, volumes=volumes, dry_run=dry_run, timeout=timeout)
     session.show(answer, lambda out: None)
 

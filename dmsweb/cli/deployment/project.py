@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.compose_names import DOTENV, NAMES
 
@@ -110,6 +111,27 @@ def exists(session: Session, deployment: str) -> bool:
     except Refusal as refusal:
         return refusal.status != 404
     return True
+
+
+def own_deployment(session: Session, name: str) -> dict[str, Any]:
+    """Return the deployment that `apply` would change, or nothing. A name without an owner means one's own."""
+    try:
+        document = session.deployment(name)
+    except Refusal as refusal:
+        if refusal.status == 404 or refusal.code == "ambiguous":
+            return {}
+        raise
+    return {} if document["name"] == name and document["owner"] != session.get("/me/")["did"] else document
+
+
+def refuse_anothers(session: Session, project: str) -> None:
+    """Raise Refusal if the name of a project would mean a deployment of somebody else. Many projects are called app."""
+    owner = ""
+    with unless_lacking():
+        owner = "" if own_deployment(session, project) else session.deployment(project)["owner_name"]
+    if owner:
+        hint = f"to delete that of {owner}, name it: {DMS} delete {owner}/{project}"
+        raise Refusal("not_found", f"you have no deployment called {project}", status=404, hint=hint)
 
 
 def called(session: Session, deployment: str) -> str:

@@ -11,7 +11,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.options import confirm
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import PROJECT, exists, meant, typed_project
+from dmsweb.cli.deployment.project import PROJECT, meant, own_deployment, typed_project
 from dmsweb.cli.deployment.services import UNENDED, full_name, instances
 
 
@@ -21,7 +21,7 @@ class Deployed:
     def __init__(self, session: Session) -> None:
         self._session, self._project = session, typed_project()
         self._outline, name = self._project.outline(session), meant(session, "")
-        self._document = session.deployment(name) if exists(session, name) else {}
+        self._document = own_deployment(session, name)
         self._specs = list(self._document["ensemble"]["V1"]["allocations"].items()) if self._document else []
         self._prefix = self._project.name.rpartition("/")[2].lower()
 
