@@ -41,7 +41,12 @@ from dmsweb.cli.run.schedule import schedule_set, timing_options
 @click.option(
     "--max-runtime", type=Seconds(0), default=None, help="Seconds for which it may run; then it is shut down."
 )
-@click.option("--team", default="", metavar="ORG/TEAM", help="Team whose members see the deployment, too.")
+@click.option(
+    "--team",
+    default=None,
+    metavar="ORG/TEAM",
+    help="Team whose members see the deployment, too. With --replace, '' takes a schedule from its team.",
+)
 @click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
 @click.option(
     "--queue-for",
@@ -73,7 +78,7 @@ def deploy(
     name: str,
     deadline: float | None,
     max_runtime: float | None,
-    team: str,
+    team: str | None,
     queue: bool,
     queue_for: float | None,
     replace: bool,
@@ -101,7 +106,7 @@ def deploy(
         payload["DeadlineSeconds"] = deadline
     if max_runtime is not None:
         payload["MaxRuntimeSeconds"] = max_runtime
-    if team:
+    if team is not None:
         payload["Team"] = team
     if queue or queue_for is not None:
         payload["Queue"] = True
