@@ -1,0 +1,47 @@
+"""Three people use two real sites by chance, and a plain model judges each step (`walker.py` has its rules).
+
+A failure prints the commands that led to it. DMS_WALK=SEED:STEPS takes another walk.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.walk.sites import two_sites
+from tests.e2e.walk.steps import STEPS, Step
+from tests.e2e.walk.walker import Walker
+
+CHOSEN = os.environ.get("DMS_WALK")
+WALKS = [tuple(map(int, CHOSEN.split(":")))] if CHOSEN else [(seed, 100) for seed in range(1, 6)]
+# Most steps are of one person, because faults need several verbs on one thing.
+SHARES = (6, 1, 2)
+
+
+def walk(folder: Path, seed: int, steps: int) -> None:
+    taken: Counter[Step] = Counter()
+    with two_sites(folder) as sites:
+        walker = Walker(sites, seed)
+        for number in range(1, steps + 1):
+            (owner,) = walker.chance.choices(walker.people, SHARES)
+            possible = [one for one in STEPS if one.when(owner)]
+            weights = [one.weight / (1 + taken[one] / one.weight) for one in possible]
+            (step,) = walker.chance.choices(possible, weights)
+            taken[step] += 1
+            print(f"# {number}. {step.take.__name__}")
+            step.take(walker, owner)
+            walker.check()
+    assert walker.done >= steps / 2, "a site that refuses everything loses nothing"
+
+
+def test_a_short_walk_keeps_the_three_rules(tmp_path: Path) -> None:
+    walk(tmp_path, 0, 12)
+
+
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize(("seed", "steps"), WALKS)
+def test_a_long_walk_keeps_the_three_rules(tmp_path: Path, seed: int, steps: int) -> None:
+    walk(tmp_path, seed, steps)
