@@ -27,7 +27,7 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
     depends, and copies go a few at a time. One whose instance is retired already waits for nothing.
     """
     new = list(facts.in_phase(*WAITING))
-    changing = (one for one in facts.instances if one.desired is Desired.RUN and facts.outdated(one))
+    changing = (one for one in facts.active if not one.new and facts.outdated(one))
     if not new or (facts.update is None and not any(changing)):
         return new
     found = [one for one in new if facts.current.get(one.name, one).retired]

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 
 import pytest
-from hypothesis import HealthCheck, event, note, seed, settings
+from hypothesis import HealthCheck, currently_in_test_context, event, note, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,
@@ -308,7 +308,7 @@ class AnyOrder(RuleBasedStateMachine):
         self.quiet, shown = False, len(network.steps) if more else 0
         network.loop.run(network.loop.now + seconds)
         self._seen = len(network.steps)
-        for step in network.steps[shown:]:
+        for step in network.steps[shown:] if currently_in_test_context() else ():
             _tell(step)
 
     def _for_a_while(self, fault: Callable[[bool], None], pause_s: float, *, ends: bool) -> None:
@@ -430,3 +430,15 @@ def _tell(step: Step) -> None:
 def test_the_engine_keeps_its_rules_in_any_order(machine: type[AnyOrder], count: int) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(seed(20261227)(machine), settings=tried)
+
+
+def test_it_is_not_running_once_all_has_failed_that_an_update_could_not_take_back() -> None:
+    state = AnyOrder()
+    state.submit(0, False, set(), None, set(), {}, ("mail",), Weather(), 45.0)
+    state.network.chance.choice = min  # the flaws are those of cache and db
+    state.stop_and_start_the_deployment(pause_s=45.0, again_s=None)
+    state.replace_the_deployment(broken=True, pause_s=45.0)
+    state.stop_and_start_the_deployment(pause_s=45.0, again_s=0.0)
+    state.apply_a_version(set(NODES), ("cache",), Flaw.CRASHES, policy=None, canary=0, pause_s=45.0)
+    state.let_programs_end(set(NODES), fails=True, pause_s=80.0)
+    state.teardown()
