@@ -67,6 +67,11 @@ class Work:
             deployment=deployment,
         )
 
+    @property
+    def team_id(self) -> int | None:
+        """The key of its team."""
+        return self.team.pk if self.team else None
+
     def planned(self, *, own_site: bool = False, queue: bool = False) -> Plan:
         """Return where it would run now. This asks for bids that bind nobody."""
         return plan(
@@ -84,7 +89,7 @@ class Work:
 
     def allowed_sites(self) -> AllowedSites:
         """Return where it may be placed now."""
-        return allowed_sites_for(self.owner, self.machines, self.team and self.team.pk, self.ensemble)
+        return allowed_sites_for(self.owner, self.machines, self.team_id, self.ensemble)
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +208,7 @@ def admit(
     if offers:
         demand_allowed(work.allowed_sites(), offers, instead=instead)
     if charged:
-        demand_budget(work.owner, work.team and work.team.pk, work.machines, now)
+        demand_budget(work.owner, work.team_id, work.machines, now)
     enforce(
         work.owner,
         demand_of(work.ensemble),
