@@ -142,16 +142,19 @@ def unreadable() -> list[bytes]:
 
 # Not given nonsense: what takes an empty request and changes the machine.
 ACTS_ON_NOTHING = {"/dms/node/onboarding/offboard"}
+# All behaviors together get thousands of requests, which would take one test minutes.
+SLICES = 4
 
 
-def test_nonsense_is_refused_and_never_breaks_anything(http: httpx.Client) -> None:
+@pytest.mark.parametrize("first", range(SLICES))
+def test_nonsense_is_refused_and_never_breaks_anything(http: httpx.Client, first: int) -> None:
     # With a row to look at, lookups by the ids that are given really happen.
     hello = (ROOT / "examples" / "hello.yaml").read_text()
     assert http.post(NEW, json={"Ensemble": hello}).status_code == 200
     broken: list[str] = []
     catalogue = http.get("/behaviors/").json()["behaviors"]
     assert len(catalogue) >= 17
-    for number, entry in enumerate(catalogue):
+    for number, entry in enumerate(catalogue[first::SLICES]):
         if entry["path"] in ACTS_ON_NOTHING:
             continue
         bodies = nonsense(sorted(entry["request"].get("properties", {})))

@@ -227,6 +227,10 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
     return any(entry.reason.startswith("not_authorized") for entry in told)
 
 
+# When everybody tries everything, one test would take minutes.
+SLICES = 4 if tries_all() else 1
+
+
 def tried(expected: str) -> str:
     """Return who tries something: everybody in `.ci/release`, otherwise nobody above the lowest role that may.
 
@@ -287,14 +291,17 @@ def test_the_table_has_every_route() -> None:
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> None:
-    found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in sorted(BEHAVIORS)}
+@pytest.mark.parametrize("first", range(SLICES))
+def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene, first: int) -> None:
+    paths = sorted(BEHAVIORS)[first::SLICES]
+    found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in paths}
     assert wrong(found, BEHAVIORS) == {}
 
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
-def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> None:
+@pytest.mark.parametrize("first", range(SLICES))
+def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene, first: int) -> None:
     found = {
         key: outcome(
             scene,
@@ -303,7 +310,7 @@ def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> Non
             BODIES.get(key, {}),
             tried(ROUTES[key]),
         )
-        for key, (method, _) in sorted(routes().items())
+        for key, (method, _) in sorted(routes().items())[first::SLICES]
     }
     assert wrong(found, ROUTES) == {}
 
