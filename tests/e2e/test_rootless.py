@@ -9,7 +9,7 @@ import docker
 import httpx
 import pytest
 
-from tests.e2e.working import allocation, deploy, ensemble, onboard_when_free
+from tests.e2e.working import deploy, ensemble, info, onboard_when_free
 from tests.support.rootless import rootless_engine
 from tests.support.services import wait_for
 from tests.support.site import running_site
@@ -38,8 +38,10 @@ def test_a_service_is_limited_checked_and_opened_on_a_rootless_engine():
         made = deploy(site, tree, Name="page")
 
         def settled():
-            found = allocation(site, made)
-            return found if found["health"] == "healthy" or found["status"] == "failed" else None
+            placed = info(site, made)["Allocations"]
+            return next(
+                (one for one in placed if one["health"] == "healthy" or one["status"] == "failed"), None
+            )
 
         found = wait_for(settled, timeout_s=PATIENCE_S, what="a healthy service", every_s=2)
         assert (found["health"], found["attempt"]) == ("healthy", 1), found
