@@ -159,7 +159,7 @@ def ask_price(
         return
     before = total_of(work.deployment) if work.deployment else Total()
     quote = quoted() if quoted else _quote(work, own, times, before)
-    # What has no place now may get one a moment later, at any price.
+    # Work without a place may get one a moment later, at any price.
     if owners is not None and (
         quote.price is None or (quote.price.above(owners) and quote.price.exceeds(before))
     ):
