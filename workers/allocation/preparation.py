@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.readiness import UNKNOWN
 from deployments.allocation.services.names import copies_of
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, UpdateSpec
@@ -43,6 +44,8 @@ def _of_predecessor(attempt: Allocation, request: ExecutionRequest) -> dict[str,
     like = before or (None if attempt.workload.group else running.filter(copies_of(attempt)).first())
     executor = executor_of(attempt)
     ports = executor.listening(like.execution_id) if like and like.executor == attempt.executor else None
+    if like is None and attempt.workload.copy_of and not attempt.workload.group:
+        ports = frozenset([UNKNOWN])
     found: dict[str, object] = {"open_before": sorted(ports or ())}
     if before is None:
         return found

@@ -11,6 +11,8 @@ from typing import Final
 from deployments.rules.ports import PortBinding
 
 ANY: Final = "a port"
+# It stands for the ports of a service whose other copies are on other machines.
+UNKNOWN: Final = "unknown"
 # The states of sockets that wait for others: a listening one of TCP, and one of UDP that is not connected.
 WAITING: Final = {"0A": "tcp", "07": "udp"}
 ONLY_HERE_V6: Final = "00000000000000000000000001000000"
@@ -51,4 +53,5 @@ def awaited(
     if closed := sorted(port for port in wanted if port not in now_open):
         return f"port {closed[0]}"
     served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (open_before, now_open))
+    served |= UNKNOWN in open_before and bool(exposed)
     return ANY if served and not serves and not wanted else ""

@@ -83,6 +83,8 @@ def test_a_front_changes_its_ports_only_when_the_successor_takes_over():
 @pytest.mark.parametrize(
     ("now_open", "public", "exposed", "open_before", "public_before", "awaited"),
     [
+        ("", "", "80/tcp", readiness.UNKNOWN, "", readiness.ANY),
+        ("", "", "", readiness.UNKNOWN, "", ""),
         ("", "80/tcp", "", "", "", "port 80/tcp"),
         ("53/tcp", "53/udp", "", "53/udp", "53/udp", "port 53/udp"),
         ("80/tcp", "80/tcp 5678/tcp", "", "80/tcp", "80/tcp 5678/tcp", ""),
