@@ -20,9 +20,7 @@ from deployments.engine.network import network_follow
 from deployments.engine.observe import observe
 from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations, Plan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.standby import lacking
 from deployments.models import Deployment
 from deployments.placement.services.commit import lock_for_commits

@@ -11,10 +11,7 @@ from datetime import datetime
 from functools import cached_property
 
 from deployments.allocation.rules.health import Unwaited
-from deployments.engine.rules.phases import (
-    TOLD_TO_RUN,
-    Phase,
-)
+from deployments.engine.rules.phases import TOLD_TO_RUN, Phase
 from deployments.engine.subjects import Instance, Job, Machine, Move, Part, Predecessor, Update
 from deployments.ensemble.groups import groups_of
 from deployments.ensemble.model import UpdateSpec

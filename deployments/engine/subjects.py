@@ -8,14 +8,7 @@ from datetime import datetime
 from uuid import UUID
 
 from deployments.allocation.rules.health import ready
-from deployments.engine.rules.phases import (
-    ACTIVE,
-    LIVE,
-    NEW,
-    RETIRED,
-    Phase,
-    phase_of,
-)
+from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, phase_of
 from deployments.ensemble.model import HEALTHY, STARTED
 from deployments.rules.reasons import Line
 from deployments.rules.states import (

@@ -17,9 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.engine import subjects
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver
-from deployments.engine.rules.phases import (
-    BESIDE,
-)
+from deployments.engine.rules.phases import BESIDE
 from deployments.engine.subjects import Instance
 from deployments.remote.rules.believing import JobReport
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken

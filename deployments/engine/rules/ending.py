@@ -11,9 +11,7 @@ from deployments.engine.plan import Action, Discard, Fail, Retire, Stop, WriteOf
 from deployments.engine.rules import earlier_releases, placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance, Job
 from deployments.rules.failures import ENDED_THERE, Cause

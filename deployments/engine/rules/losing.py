@@ -14,9 +14,7 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.groups import grouped
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance, Machine, Part
 from deployments.remote.rules.leases import patience
 from deployments.rules.failures import Cause

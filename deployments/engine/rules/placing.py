@@ -10,9 +10,7 @@ from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Won
 from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain
 from deployments.engine.rules import earlier_releases, together
 from deployments.engine.rules.parts import awaited
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Machine
 from deployments.rules.reasons import queued_for, sentence
 from deployments.rules.states import Desired, Status

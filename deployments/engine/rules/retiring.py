@@ -9,11 +9,7 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Drop, Explain, Retire
 from deployments.engine.rules import earlier_releases, turns, wording
 from deployments.engine.rules.groups import given_up, grouped
-from deployments.engine.rules.phases import (
-    BESIDE,
-    NEW,
-    Phase,
-)
+from deployments.engine.rules.phases import BESIDE, NEW, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import Cause
@@ -22,11 +18,8 @@ from deployments.rules.states import AllocationStatus, Desired
 
 def may_move(one: Instance) -> bool:
     """Say whether an instance has ended because of its place, and may get another one."""
-    if one.status is not AllocationStatus.FAILED or one.phase not in (
-        Phase.ABORTED,
-        Phase.ENDED_BESIDE,
-        Phase.ENDED,
-    ):
+    ended_unasked = one.phase in (Phase.ABORTED, Phase.ENDED_BESIDE, Phase.ENDED)
+    if not ended_unasked or one.status is not AllocationStatus.FAILED:
         return False
     if not one.site:
         return one.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
@@ -153,9 +146,8 @@ def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     if facts.move and facts.move.volumes and facts.unprepared:
         return  # all of it pauses together
     reasons: dict[Instance, str] = {}
-    for node, successors in grouped(
-        filter(facts.prepared, turns.due(facts, now)), lambda one: one.node
-    ).items():
+    prepared = filter(facts.prepared, turns.due(facts, now))
+    for node, successors in grouped(prepared, lambda one: one.node).items():
         for one, why in _in_way_of_node(facts, node, successors):
             reasons.setdefault(
                 one, "its successor is prepared" + (f", and {why}" if facts.update and why else "")
@@ -180,10 +172,8 @@ def _in_way_of_node(
             if neighbour and one.name in new.in_way:
                 yield one, new.gap
             else:
-                yield (
-                    one,
-                    turns.gap(facts, new) or ("its ensemble node changes its machine" if elsewhere else ""),
-                )
+                moves = "its ensemble node changes its machine" if elsewhere else ""
+                yield one, turns.gap(facts, new) or moves
 
 
 def dropped(facts: Facts, now: datetime) -> Iterator[Action]:

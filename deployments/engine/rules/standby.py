@@ -14,9 +14,7 @@ from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Waiting
 from deployments.engine.plan import Action, AskForBids, CallUp, Commit, Discard, Explain, Prepare, Retire
 from deployments.engine.rules import placing, wording
 from deployments.engine.rules.groups import grouped
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause

@@ -20,11 +20,7 @@ from deployments.engine.plan import (
 )
 from deployments.engine.rules import earlier_releases, together, turns
 from deployments.engine.rules.groups import grouped
-from deployments.engine.rules.phases import (
-    BESIDE,
-    WAITING,
-    Phase,
-)
+from deployments.engine.rules.phases import BESIDE, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, TransferState

@@ -10,10 +10,7 @@ from deployments.engine.facts import Facts, Won
 from deployments.engine.plan import names_of
 from deployments.engine.rules import standby, wording
 from deployments.engine.rules.parts import awaited
-from deployments.engine.rules.phases import (
-    WAITING,
-    Phase,
-)
+from deployments.engine.rules.phases import WAITING, Phase
 from deployments.engine.rules.starting import committing
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line

@@ -9,9 +9,7 @@ from deployments.allocation.rules.recovery import group_may_restart, group_pause
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Retire, Stop
 from deployments.engine.rules import wording
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import OF_THE_MACHINE

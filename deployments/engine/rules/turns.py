@@ -8,12 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.rules import earlier_releases
-from deployments.engine.rules.phases import (
-    BESIDE,
-    NEW,
-    WAITING,
-    Phase,
-)
+from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase
 from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.rules.failures import CRASHES

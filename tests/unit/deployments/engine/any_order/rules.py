@@ -12,9 +12,7 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules import standby
-from deployments.engine.rules.phases import (
-    BESIDE,
-)
+from deployments.engine.rules.phases import BESIDE
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause

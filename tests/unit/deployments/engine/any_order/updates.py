@@ -6,9 +6,7 @@ from datetime import timedelta
 
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Conclude, OnAllocations
-from deployments.engine.rules.phases import (
-    Phase,
-)
+from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
