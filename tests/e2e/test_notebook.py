@@ -93,13 +93,17 @@ def signed_up(window: Visitor, name: str, role: str) -> Page:
     return window.page
 
 
-def deployed(window: Visitor, team: str) -> str:
+def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
     """Deploy with the template, shared with a team, and return the id when it runs."""
     page = window.open("/")
     page.get_by_role("link", name="New deployment").click()
     page.get_by_role("link", name="JupyterLab").click()
     page.get_by_label("Share with").select_option(team)
     page.get_by_role("button", name="Deploy", exact=True).click()
+    if elsewhere:
+        expect(page.get_by_role("alert")).to_contain_text("another owner's machine")
+        page.get_by_role("checkbox", name="run my work").check()
+        page.get_by_role("button", name="Deploy", exact=True).click()
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
     return shown_deployment(page)
 
@@ -128,7 +132,7 @@ def test_new_people_work_in_one_notebook(
         for name, role in (("ada", "deployer"), ("bob", "viewer")):
             site.cli("team", "member", "lab", name, "member")
             site.cli("team", "member", "lab/notebooks", name, role)
-        made = deployed(ada, "lab/notebooks")
+        made = deployed(ada, "lab/notebooks", elsewhere=place != "here")
         lab = opened(ada, made)
         lab.locator(".jp-LauncherCard[data-category='Notebook']").first.click()
         expect(lab.get_by_text("Python 3 (ipykernel) | Idle")).to_be_visible(timeout=120_000)
@@ -208,6 +212,10 @@ def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still
                 site.cli("team", "member", "moving/notebooks", name, "deployer")
             made = deployed(uma, "moving/notebooks")
             lab = opened(val, made)
+            token = site.ask("/dms/token/new", User="uma", Name="test")["Token"]
+            site.cli(
+                "accept-site", site.read("/peers/")["items"][0]["did"], "--url", site.url, "--token", token
+            )
             link, written = lab.url, list[str]()
             for target in (other, site):
                 written.append(f"before-{len(written)}.txt")
