@@ -33,9 +33,13 @@ from tests.unit.deployments import world
 PACK = """
 import sys
 from pathlib import Path
-from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import scan
+
+if __name__ == "__main__":
+    from dmsweb.cli.deployment.translate import converted
+else:
+    from dmsweb.cli.files.compose import converted
 
 def pack(folder, keep):
     luggage = Luggage()
