@@ -131,7 +131,7 @@ def test_the_button_of_a_next_version_gives_all_and_reviews(people):
 
 def test_the_button_of_a_failed_deployment_starts_it_again(people, monkeypatch):
     # With other nodes to ask, the refusal comes from the bids.
-    monkeypatch.setattr("deployments.submit._others_asked", lambda owner, config: True)
+    monkeypatch.setattr("deployments.gate.others_asked", lambda owner, config: True)
     row = world.submit(people.node, people.identity("bob"), translate(FILE).text)
     assert deployment_advance(row.pk) == "Failed"
     alice = people.client("alice")
