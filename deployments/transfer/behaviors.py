@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import is_root
 from deployments.models import Transfer
 from deployments.rules.states import TransferState
 from deployments.transfer.messages import (
@@ -26,6 +27,11 @@ def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
     """Begin to copy a volume to a node of any site. The copy becomes a volume once nothing writes to its source."""
     row = volume_meant(call, request)
     demand_on_volume(call.invoker, row, call.path)
+    if request.replace and row.owner_id != call.invoker.pk and not is_root(call.invoker):
+        text = (
+            f"{row.name} belongs to {row.owner}: only they or an administrator may replace a volume of theirs"
+        )
+        raise Refusal("not_authorized", text, status=403, hint="copy it under a name that is free")
     target = machine_named(request.to) if request.to else row.node
     return copy_item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
 

@@ -192,7 +192,7 @@ def append(walker: Walker, owner: Person) -> None:
 @step(DEPLOYMENT + "move", when=running, weight=2)
 def move(walker: Walker, owner: Person) -> None:
     who, target = walker.somebody(owner), OTHER[owner.project.node]
-    if not walker.type(who, "move", project_of(owner), "--to", target, allowed=who is owner).done:
+    if not walker.type(who, "move", project_of(owner), "--to", target, allowed=who.oversees(owner)).done:
         return
     walker.append(owner, owner)
     perhaps_disturb(walker)
@@ -272,7 +272,8 @@ def copy(walker: Walker, owner: Person) -> None:
     )
     replaces = ("--replace",) * walker.sometimes(0.6)
     words = ("volume", "copy", *named(owner, source), "--as", name, "--to", node, *replaces, "--json")
-    if not (answer := walker.type(who, *words, allowed=who is owner)).done:
+    allowed = who is owner or (who.oversees(owner) and not replaces)
+    if not (answer := walker.type(who, *words, allowed=allowed)).done:
         return
     if owner.mounts(source):
         # The last pass waits until nothing writes.

@@ -255,6 +255,13 @@ def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_change
     refused("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
 
 
+def test_an_operator_copies_the_volume_of_another_person_but_replaces_none(place: Place) -> None:
+    place.volume("data")
+    operator = identity_for_user(user_create("opa", role="operator"))
+    refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
+    assert place.ask("copy", operator, Name="data", As="spare")["Name"] == "spare"
+
+
 def test_a_site_reaches_no_volume_of_another_owner(place: Place, site: Identity) -> None:
     place.volume("data")
     named = {"Peer": place.node.peer_id, "Name": "data"}
