@@ -71,9 +71,8 @@ class Member:
     service: str
     naming: Naming
     ports: tuple[PortBinding, ...] = ()
-    redirects: tuple[
-        PortBinding, ...
-    ] = ()  # neighbours reach these private ports by their public numbers, too
+    # Neighbours reach these private ports by their public numbers, too.
+    redirects: tuple[PortBinding, ...] = ()
     current: bool = True
     leaving: bool = False
     running: bool = True

@@ -90,8 +90,12 @@ def change_to(
 
 def running_on(deployment: Deployment) -> dict[str, Node]:
     """Return the node of each ensemble node of which something runs."""
+    return {row.ensemble_node: row.node for row in _running(deployment)}
+
+
+def _running(deployment: Deployment) -> list[Allocation]:
     rows = deployment.allocations.filter(desired=Desired.RUN).exclude(status__in=states.ALLOCATION_TERMINAL)
-    return {row.ensemble_node: row.node for row in rows.select_related("node").defer("spec")}
+    return list(rows.select_related("node").defer("spec"))
 
 
 def _tied_elsewhere(deployment: Deployment) -> dict[str, Node]:
@@ -113,8 +117,7 @@ def refuse_leaving_volumes(deployment: Deployment, ensemble: Ensemble) -> None:
 
     Only an ensemble node that keeps its name moves. In a compose file, a first `peer` also gives the service a new one.
     """
-    rows = deployment.allocations.filter(desired=Desired.RUN).exclude(status__in=states.ALLOCATION_TERMINAL)
-    for row in rows.select_related("node").defer("spec"):
+    for row in _running(deployment):
         node = ensemble.node_of(row.name)
         if node is None or node.name == row.ensemble_node or node.peer in ("", row.node.peer_id):
             continue
