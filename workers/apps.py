@@ -15,7 +15,7 @@ class WorkersConfig(AppConfig):
 
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
-        from workers.allocation.terminals import AllocationTerminals
+        from workers.runner.terminals import AllocationTerminals
         from workers.backup.access import repository_open
         from workers.backup.volumes.restoring import entries_in
         from workers.connection.source import AllocationConnections

@@ -31,7 +31,7 @@ from node.machine.services.hardware import node_event
 from node.models import Node
 from node.selectors import host_node
 from node.workers import services as presence
-from workers.allocation.reconciliation import unwanted_remove
+from workers.runner.reconciliation import unwanted_remove
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 

@@ -17,7 +17,7 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, site
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import network
 from workers.executors.docker.images import base

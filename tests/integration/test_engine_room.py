@@ -24,10 +24,10 @@ from node.models import Node, Reservation
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
-from workers.allocation import services as run
-from workers.allocation.disks import enforce_disk
-from workers.allocation.request import work_dir
+from workers.runner import reconciliation
+from workers.runner import services as run
+from workers.runner.disks import enforce_disk
+from workers.runner.request import work_dir
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError, State
 from workers.log.source import AllocationLogs, folder_of, keep_logs

@@ -26,9 +26,9 @@ from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import ended, eventually
 from tests.unit.deployments import world
-from workers.allocation import services as run
-from workers.allocation.reconciliation import compare
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner import services as run
+from workers.runner.reconciliation import compare
+from workers.runner.terminals import AllocationTerminals
 from workers.browse.tree import CHUNK_BYTES
 from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker.images.base import REFERENCE

@@ -14,8 +14,8 @@ from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.workers.stopping import Interrupted
 from tests.integration.turns import Site, container, row, site
-from workers.allocation import hooks
-from workers.allocation.request import request_of
+from workers.runner import hooks
+from workers.runner.request import request_of
 from workers.executors.docker.hooks import running
 from workers.log.source import AllocationLogs
 

@@ -37,7 +37,7 @@ from node.wake import node_queue
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, Mount, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.rules.container import container_name

@@ -18,7 +18,7 @@ from node.models import Node
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
-from workers.allocation import services as run
+from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.docker.images.base import REFERENCE
 from workers.log import reader, storage

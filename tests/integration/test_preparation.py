@@ -33,9 +33,9 @@ from tests.integration.docker_registry import Registry, push, registry
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
-from workers.allocation.preparation import prepare
-from workers.allocation.services import prepare_claimed
+from workers.runner import reconciliation
+from workers.runner.preparation import prepare
+from workers.runner.services import prepare_claimed
 from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.steps import label_of

@@ -24,8 +24,8 @@ from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support.require import require
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
-from workers.allocation import services as run
+from workers.runner import reconciliation
+from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.base import State
 from workers.log.source import AllocationLogs, folder_of

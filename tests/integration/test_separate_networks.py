@@ -26,7 +26,7 @@ from tests.integration.test_take_over import (
 )
 from tests.integration.turns import site
 from tests.support import versions
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.names import routes

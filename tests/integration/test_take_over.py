@@ -31,7 +31,7 @@ from tests.integration.turns import Site, container, row, site
 from tests.support import versions
 from tests.support.services import free_port
 from tests.unit.deployments import world
-from workers.allocation import names, reconciliation
+from workers.runner import names, reconciliation
 from workers.executors.docker.names import tool
 from workers.executors.docker.network import Networks, network_name
 from workers.executors.registry import container_name

@@ -15,8 +15,8 @@ from deployments.models import Allocation, Deployment
 from node.models import Node
 from tests.integration.docker_rig import wait_for
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
-from workers.allocation import services as run
+from workers.runner import reconciliation
+from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.executors.docker.images.base import REFERENCE

@@ -9,7 +9,7 @@ from functools import partial
 from deployments.models import Allocation
 from deployments.outside import Unopened
 from deployments.remote.services.routing import site_of
-from workers.allocation.terminals import allocation_row, executor_of
+from workers.runner.terminals import allocation_row, executor_of
 from workers.connection.here import connect_here
 from workers.connection.node import connect_at_node
 from workers.connection.site import connect_at_site

@@ -24,7 +24,7 @@ from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from deployments.secret.rules.masking import shown
 from deployments.secret.services import covers_of
-from workers.allocation.attempts import upcoming
+from workers.runner.attempts import upcoming
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.log import files
 from workers.log.reader import begin, read

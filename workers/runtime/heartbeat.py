@@ -27,7 +27,7 @@ from node.selectors import host_node
 from node.wake import node_queue, wake
 from node.workers.rules import on_worker_node
 from node.workers.services import leave
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.runtime import fencing
 
 logger = logging.getLogger(__name__)

@@ -26,8 +26,8 @@ from deployments.rules.states import UNWANTED
 from node.models import Node
 from node.wake import unsent
 from node.workers.rules import on_worker_node
-from workers.allocation import services as run
-from workers.allocation.reconciliation import guarded
+from workers.runner import services as run
+from workers.runner.reconciliation import guarded
 from workers.executors.base import Cause
 from workers.executors.registry import executors
 from workers.remote.reports import reports_send

@@ -19,7 +19,7 @@ from node.models import Node
 from node.wake import node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.executors.base import Executor
 from workers.executors.registry import executors
 from workers.health.runner import ALARM, Runner

@@ -14,7 +14,7 @@ from deployments.cost.services.volumes import volumes_meter
 from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK
-from workers.allocation.reconciliation import guarded
+from workers.runner.reconciliation import guarded
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, send_once
 from workers.tasks.peers import with_site

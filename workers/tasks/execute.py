@@ -20,10 +20,10 @@ from node.models import Image, Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
 from node.wake import node_queue, wake
-from workers.allocation import names, readiness, reconciliation
-from workers.allocation import services as run
-from workers.allocation.disks import enforce_disk, relieve_disk
-from workers.allocation.terminals import clear_up
+from workers.runner import names, readiness, reconciliation
+from workers.runner import services as run
+from workers.runner.disks import enforce_disk, relieve_disk
+from workers.runner.terminals import clear_up
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors

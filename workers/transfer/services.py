@@ -20,7 +20,7 @@ from deployments.transfer import progress
 from deployments.transfer.services import transfer_end, transfer_set
 from node.models import Volume
 from node.workers.stopping import leave_if_stopping
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner.terminals import AllocationTerminals
 from workers.backup.volumes.owners import as_noted
 from workers.backup.volumes.restoring import fetched_for, file_restore
 from workers.browse.tree import Fault

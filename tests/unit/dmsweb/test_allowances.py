@@ -20,7 +20,7 @@ from node.models import Allowance, NodeEvent
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
-from workers.allocation.request import request_of
+from workers.runner.request import request_of
 from workers.executors.base import Cause, ExecutorError
 
 pytestmark = pytest.mark.django_db

@@ -25,8 +25,8 @@ from tests.unit.workers.crash.life import Life
 from tests.unit.workers.crash.points import given_time, in_memory
 from tests.unit.workers.crash.shapes import part
 from tests.unit.workers.crash.site import Site
-from workers.allocation import reconciliation
-from workers.allocation import services as run
+from workers.runner import reconciliation
+from workers.runner import services as run
 from workers.executors import registry
 
 # Its worlds are copies of a database in memory.

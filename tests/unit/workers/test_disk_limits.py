@@ -11,7 +11,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
 from node.volume.services import volume_begin, volume_mounted
 from tests.unit.deployments import world
-from workers.allocation import disks
+from workers.runner import disks
 from workers.executors.base import Cause
 from workers.executors.docker.usage import fullest_folder
 

@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.deployments import world
-from workers.allocation import services as run
+from workers.runner import services as run
 from workers.executors.base import Cause, Execution, State
 
 

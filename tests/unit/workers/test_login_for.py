@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.deployments import world
-from workers.allocation.request import request_of
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 

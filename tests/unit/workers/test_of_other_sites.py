@@ -37,7 +37,7 @@ from tests.unit.deployments.played_site import asks, steps
 from tests.unit.node.doorway import House, house
 from tests.unit.node.host_seen import HostSeen, host_sees
 from tests.unit.node.other_site import Other, reachable
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner.terminals import AllocationTerminals
 from workers.log import storage
 from workers.log.source import AllocationLogs
 from workers.remote import logs

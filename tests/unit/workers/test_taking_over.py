@@ -9,7 +9,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from tests.unit.deployments import world
-from workers.allocation import reconciliation
+from workers.runner import reconciliation
 from workers.runtime import lifecycle
 from workers.tasks import execute
 

@@ -27,7 +27,7 @@ from node.machine.rules.quantities import show_bytes
 from node.models import Volume
 from node.workers.locks import locked_if_free
 from node.workers.stopping import leave_if_stopping
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner.terminals import AllocationTerminals
 from workers.backup.access import backup_folder, site_restic
 from workers.backup.restic import Restic, keeps_holes, lines_of
 from workers.backup.volumes import owners

@@ -30,7 +30,7 @@ from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import volumes_set_aside
 from node.workers.stopping import leave_if_stopping
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner.terminals import AllocationTerminals
 from workers.backup.access import site_restic
 from workers.backup.volumes import owners
 from workers.backup.volumes.mirror import Mirror, mirror_drop, mirrors_trim, turn_with

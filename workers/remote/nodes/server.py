@@ -19,7 +19,7 @@ from deployments.logs.cursor import Cursor, pack
 from deployments.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
-from workers.allocation.terminals import AllocationTerminals
+from workers.runner.terminals import AllocationTerminals
 from workers.files.results import results_of
 from workers.log.source import AllocationLogs
 from workers.remote.nodes.pipes import Broken, Heartbeat, Pipe

@@ -24,7 +24,7 @@ from node.models import Allowance, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, updating, world
 from tests.unit.node.doorway import House
-from workers.allocation.request import request_of
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db
 

@@ -31,7 +31,7 @@ from node.actors.registry import Call
 from node.models import Node, Reservation
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator, commit
-from workers.allocation.request import request_of
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db
 

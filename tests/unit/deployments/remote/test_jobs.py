@@ -46,7 +46,7 @@ from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
-from workers.allocation.request import request_of
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db
 WANTED = Wanted(wanted=True)

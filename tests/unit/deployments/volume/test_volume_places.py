@@ -25,7 +25,7 @@ from deployments.volume.told import volumes_told
 from node.models import Node, Volume
 from node.volume.services import volume_mounted, volumes_found
 from tests.unit.deployments import world
-from workers.allocation.services import allocation_start
+from workers.runner.services import allocation_start
 from workers.volume.folders import named_folder
 from workers.volume.services import volume_awaited
 

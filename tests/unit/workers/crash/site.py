@@ -39,8 +39,8 @@ from node.workers.claims import resign
 from tests.unit.deployments import world
 from tests.unit.workers.crash.engine import FakeEngine, Machine
 from tests.unit.workers.crash.points import Clock, Happened, Memory
-from workers.allocation import names, readiness, reconciliation
-from workers.allocation import services as run
+from workers.runner import names, readiness, reconciliation
+from workers.runner import services as run
 from workers.executors.base import Cause, ExecutorError, State
 
 ENDED = "the engine's event"

@@ -56,12 +56,12 @@ from node.logger.rules.context import about, bind
 from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
-from workers.allocation import names
-from workers.allocation.attempts import upcoming, upcoming_ended
-from workers.allocation.hooks import before_stop
-from workers.allocation.kept import measure_if_kept, remove_unless_kept
-from workers.allocation.preparation import prepare
-from workers.allocation.request import executor_of, request_of
+from workers.runner import names
+from workers.runner.attempts import upcoming, upcoming_ended
+from workers.runner.hooks import before_stop
+from workers.runner.kept import measure_if_kept, remove_unless_kept
+from workers.runner.preparation import prepare
+from workers.runner.request import executor_of, request_of
 from workers.executors.base import (
     Cause,
     Execution,

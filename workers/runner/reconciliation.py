@@ -31,10 +31,10 @@ from node.models import Node
 from node.selectors import onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
-from workers.allocation.kept import kept_compare
-from workers.allocation.names import arranged
-from workers.allocation.readiness import settle
-from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect
+from workers.runner.kept import kept_compare
+from workers.runner.names import arranged
+from workers.runner.readiness import settle
+from workers.runner.services import REMOVING, advance, allocation_start, allocation_stop, collect
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
 from workers.files.held import held_expire

@@ -17,7 +17,7 @@ from deployments.allocation.services.lifecycle import renew
 from deployments.allocation.services.names import WITH_NAMES, changing, hands_over, layout_on
 from deployments.models import Allocation
 from node.selectors import local_ids
-from workers.allocation.request import executor_of
+from workers.runner.request import executor_of
 from workers.executors.base import ExecutorError
 from workers.executors.docker.network import locked
 from workers.executors.registry import executors

@@ -12,8 +12,8 @@ from deployments.allocation.services.uptime import allocations_up, not_up, settl
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.selectors import local_ids
-from workers.allocation.names import arrange
-from workers.allocation.services import advance, collect
+from workers.runner.names import arrange
+from workers.runner.services import advance, collect
 from workers.executors.base import Executor, ExecutorError, State
 from workers.executors.registry import executors
 

@@ -11,8 +11,8 @@ from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
 from deployments.rules.versions import ONE_WRITER
-from workers.allocation.attempts import upcoming
-from workers.allocation.request import executor_of, request_of
+from workers.runner.attempts import upcoming
+from workers.runner.request import executor_of, request_of
 from workers.executors.base import ExecutionRequest
 from workers.files.fetching import with_files
 from workers.image.cleaning import with_room

@@ -11,8 +11,8 @@ from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.machine.rules.quantities import show_bytes
 from node.machine.services.ledger import ledger
 from node.models import Node
-from workers.allocation.request import executor_of
-from workers.allocation.services import collect
+from workers.runner.request import executor_of
+from workers.runner.services import collect
 from workers.executors.base import Cause, ExecutorError
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 
