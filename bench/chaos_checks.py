@@ -34,7 +34,6 @@ print(json.dumps({
     "allocations": list(Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", "status")),
     "replaced but wanted": list(replaced.filter(desired__in=states.WANTED).values_list("pk", "desired")),
     "parts": list(Part.objects.exclude(state=Part.State.ENDED).values_list("deployment", "state")),
-    "leases": list(Allocation.objects.filter(lease_until__isnull=False).values_list("pk", flat=True)),
     "reservations": list(Reservation.objects.values_list("allocation_id", flat=True)),
     "ports": list(PortReservation.objects.values_list("allocation_id", flat=True)),
     "attempts": attempts,

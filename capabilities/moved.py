@@ -108,7 +108,7 @@ MOVED: Final = {
     "node.services.workers": "node.workers.services",
     "node.visible": "node.selectors",
     "node.whereabouts": "node.workers.rules",
-    "workers.advancing": "workers.runner.services",
+    "workers.advancing": "workers.runner.advancing",
     "workers.bootsteps": "workers.runtime.bootsteps",
     "workers.elsewhere": "workers.remote.nodes",
     "workers.executors.docker.restarts": "workers.executors.docker.causes",
@@ -121,7 +121,7 @@ MOVED: Final = {
     "workers.p2p.loop.guarding": "workers.p2p.loop.broadcasts.reader",
     "workers.p2p.step": "workers.p2p.bootstep",
     "workers.presence": "workers.runtime.heartbeat",
-    "workers.run": "workers.runner.services",
+    "workers.run": "workers.runner.released",
     "workers.schedule": "workers.runtime.schedule",
 }
 

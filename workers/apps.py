@@ -15,7 +15,6 @@ class WorkersConfig(AppConfig):
 
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
-        from workers.runner.terminals import AllocationTerminals
         from workers.backup.access import repository_open
         from workers.backup.volumes.restoring import entries_in
         from workers.connection.source import AllocationConnections
@@ -28,6 +27,7 @@ class WorkersConfig(AppConfig):
         from workers.probes import MachineProbe
         from workers.probes.ports import port_holder, site_ports
         from workers.remote.results import AllocationResults
+        from workers.runner.terminals import AllocationTerminals
         from workers.transport.https import Https
         from workers.transport.libp2p import Libp2p
         from workers.transport.local import Local

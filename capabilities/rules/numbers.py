@@ -268,7 +268,6 @@ class Numbers(BidNumbers):
     array_retry_pause_max_s: float = 600.0
     array_unplaced_pause_s: float = 30.0  # after a task has found no machine at all
     commit_lifetime_s: float = 300.0
-    step_lease_s: float = 60.0
     allocation_start_timeout_s: float = 300.0
     allocation_stop_grace_s: float = 10.0
     # An instance that another follows first gets so long for its open connections. One counts as idle after the second

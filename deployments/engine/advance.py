@@ -1,31 +1,36 @@
-"""The engine's loop: observe, reconcile, apply, until the deployment has to wait.
+"""The engine's loop: observe, reconcile, apply, until the deployments have to wait.
 
-Any number of processes may call it at any time. It locks the deployment's row, reads and writes only rows, and wakes
-workers after the commit. A repeated call is harmless, so a lost message only delays the deployment until the next
-sweep.
+Any number of processes may call it at any time. It locks the deployments' rows, reads and writes only rows, and wakes
+workers after the commit. A repeated call is harmless, so a lost message only delays a deployment until the next sweep.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Collection, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 
 from django.db import transaction
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.paging import under
+from capabilities.rules.snapshot import snapshot
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Facts, Waiting, Won
 from deployments.engine.network import network_follow
-from deployments.engine.observe import observe
-from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations, Plan
+from deployments.engine.observe import observe_all
+from deployments.engine.plan import BeginMove, CopyVolumes, Enqueue, GoBack, Plan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.standby import lacking
-from deployments.models import Deployment
+from deployments.models import LOCK_ORDER, Deployment
 from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
+from deployments.services.timeline import lines_together
 from deployments.subnet.orchestrator import Followed
 from node.logger.rules.context import about
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -39,30 +44,48 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
 
     `has_room`: a node of this site has room for it now, so it asks for bids without waiting for its next round.
     """
-    placing = Deployment.objects.filter(pk=deployment_id, status__in=states.PLACING, site="", update=None)
-    if not placing.exists():
+    return deployments_advance([deployment_id], has_room=has_room).get(deployment_id, "")
+
+
+def deployments_advance(deployment_ids: Collection[str], *, has_room: bool = False) -> dict[str, str]:
+    """Advance deployments together, and return their statuses. They get their room in the order of submission."""
+    rows = Deployment.objects.filter(pk__in=deployment_ids).order_by()
+    statuses, placing, plain, successors = dict[str, str](), list[str](), list[str](), list[str]()
+    for key, status, site, update, predecessors in rows.values_list(
+        "pk", "status", "site", "update", "predecessors"
+    ):
+        if predecessors and len(deployment_ids) > 1:
+            successors.append(key)
+        else:
+            (placing if status in states.PLACING and not site and not update else plain).append(key)
+    if plain:
         with transaction.atomic():
-            if (deployment := locked(deployment_id)) is None:
-                return ""
-            facts = _steps(deployment, Bidder(deployment), Waiting())
-        if not _needs_bids(facts):
-            return deployment.status
-    # Measuring the machine may take a second, and with SQLite a transaction makes all writers wait.
-    usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
-    with transaction.atomic():
-        if (deployment := locked(deployment_id, to_place=True)) is None:
-            return ""
-        _steps(deployment, Bidder(deployment, usage, has_room=has_room), None)
-    return deployment.status
+            runs = _steps([Run(row, Bidder(row), Waiting()) for row in _locked(plain)])
+        statuses |= {run.deployment.pk: run.deployment.status for run in runs}
+        placing += [run.deployment.pk for run in runs if run.needs_bids]
+    if placing:
+        # Measuring the machine may take a second, and with SQLite a transaction makes all writers wait.
+        usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
+        with transaction.atomic():
+            locked = _locked(placing, to_place=True)
+            runs = _steps([Run(row, Bidder(row, usage, has_room=has_room), None) for row in locked])
+        statuses |= {run.deployment.pk: run.deployment.status for run in runs}
+    # These lock their predecessors, too. With other deployments in their hand, that could deadlock.
+    return statuses | {key: deployment_advance(key, has_room=has_room) for key in successors}
 
 
 def locked(deployment_id: str, *, to_place: bool = False) -> Deployment | None:
     """Return a deployment, locked until the transaction ends. Everybody locks it before its other rows."""
-    row = Deployment.objects.select_for_update(of=("self",), no_key=True).filter(pk=deployment_id)
+    return next(iter(_locked([deployment_id], to_place=to_place)), None)
+
+
+def _locked(deployment_ids: Collection[str], *, to_place: bool = False) -> QuerySet[Deployment]:
+    rows = Deployment.objects.select_for_update(of=("self",), no_key=True).order_by(*LOCK_ORDER)
+    rows = rows.filter(pk__in=deployment_ids)
     if not to_place:
-        return row.defer("demand", "metadata").first()
-    joined = row.select_related("owner", "orchestrator__identity")
-    return joined.defer("metadata", *under("orchestrator", NODE_DOCUMENTS)).first()
+        return rows.defer("demand", "metadata")
+    joined = rows.select_related("owner", "orchestrator__identity")
+    return joined.defer("metadata", *under("orchestrator", NODE_DOCUMENTS))
 
 
 def advance_without_bids(deployment: Deployment) -> None:
@@ -70,50 +93,109 @@ def advance_without_bids(deployment: Deployment) -> None:
 
     Raise Refusal if a node has no room for what is to start again.
     """
-    if _needs_bids(_steps(deployment, Bidder(deployment), Waiting())):
+    if _steps([Run(deployment, Bidder(deployment), Waiting())])[0].needs_bids:
         wake(ADVANCE, deployment.pk, queue="orchestrator")
 
 
-def _needs_bids(facts: Facts) -> bool:
-    placing = facts.status in states.PLACING and facts.job is None
-    return (placing and (facts.update is None or bool(facts.missing))) or bool(lacking(facts))
+@dataclass(eq=False)
+class Run:
+    """The steps of one locked deployment. `bidding` is what they know of its bids; Waiting: they ask for none."""
 
+    deployment: Deployment
+    bidder: Bidder
+    bidding: Bidding
+    plan: Plan = field(init=False)
+    network: Followed = field(default_factory=Followed)
+    steps: int = 0
+    at_rest: bool = False
 
-def _may_commit_late(plan: Plan, bidding: Bidding) -> bool:
-    """Say whether the steps that begin with a plan may commit after they have released or committed other lines."""
-    here = [one for one in plan.facts.instances if not one.site]
-    bids = plan.expected.missing or any(isinstance(action, OnAllocations) for action in plan.actions)
-    return bool(here and bids and bidding != Waiting()) or any(one.phase is Phase.RESUMING for one in here)
+    @property
+    def needs_bids(self) -> bool:
+        """Whether it lacks a place after its last plan."""
+        facts = self.plan.expected
+        placing = facts.status in states.PLACING and facts.job is None
+        return (placing and (facts.update is None or bool(facts.missing))) or bool(lacking(facts))
 
+    @property
+    def may_commit_late(self) -> bool:
+        """Whether the steps that begin with its plan may commit after they have released or committed other lines."""
+        here = [one for one in self.plan.facts.instances if not one.site]
+        bids = (self.plan.expected.missing or self.plan.placing) and self.bidding != Waiting()
+        return bool(here and bids) or any(one.phase is Phase.RESUMING for one in here)
 
-def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
-    """Take steps until the deployment has to wait; return its facts then."""
-    facts, network = None, Followed()
-    for step in range(STEPS_MAX):
-        now = timezone.now()
-        if facts is None:
-            facts = observe(deployment, now, bidding)
-            network = network_follow(deployment, facts, now)
-        plan = reconcile(replace(facts, unlinked=network.awaited) if network.awaited else facts, now)
-        if plan.empty:
-            break
-        if not step and _may_commit_late(plan, bidding):
-            lock_for_commits(deployment)
-        bidding = apply(deployment, plan, bidder, now) or (bidding if bidding == Waiting() else None)
-        # Bids change no instance and no part, so the commit of the winners needs no new look at them.
-        only_won = isinstance(bidding, Won) and len(plan.actions) == 1
-        facts = replace(plan.expected, bidding=bidding, round=deployment.attempt) if only_won else None
-        learned = any(isinstance(action, OnAllocations) for action in plan.actions) and bidding != Waiting()
-        learned = learned or any(
+    def decide(self, facts: Facts, now: datetime) -> None:
+        """Make its next plan."""
+        awaited = self.network.awaited
+        self.plan = reconcile(replace(facts, unlinked=awaited) if awaited else facts, now)
+        self.at_rest = self.plan.empty
+
+    def carry_on(self, now: datetime) -> None:
+        """Ask for the bids of its applied plan, or commit them. Then find out whether another step may follow."""
+        plan, self.steps = self.plan, self.steps + 1
+        if any(isinstance(action, Enqueue) for action in plan.actions) and not plan.placing:
+            self.bidding = Waiting()
+        else:
+            self.bidding = self.bidder.carry_out(plan, now) or (
+                Waiting() if self.bidding == Waiting() else None
+            )
+        # Unless bids, another version or a move have brought news, the plan knows the next facts.
+        news = (plan.placing and self.bidding != Waiting()) or any(
             isinstance(action, GoBack | BeginMove | CopyVolumes) for action in plan.actions
         )
-        # Unless bids, another version or a move have brought news, the plan knows the next facts without another query.
-        if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:
-            break
-    if not plan.empty and deployment.has_subnet:
-        network = network_follow(deployment, plan.expected, now)
-    # The sweeps leave a Running deployment alone unless it has this mark.
-    if deployment.unreconciled != (seeking := bool(lacking(plan.expected)) or network.timed):
-        deployment.unreconciled = seeking
-        Deployment.objects.filter(pk=deployment.pk).update(unreconciled=seeking)
-    return plan.expected
+        foreseen = not news and reconcile(replace(plan.expected, bidding=self.bidding), now).empty
+        self.at_rest = foreseen or self.steps == STEPS_MAX
+
+    def close(self, now: datetime) -> None:
+        """Let the network follow the last plan. Mark a deployment that the sweeps must not leave alone."""
+        deployment = self.deployment
+        if not self.plan.empty and deployment.has_subnet:
+            self.network = network_follow(deployment, self.plan.expected, now)
+        if deployment.unreconciled != (seeking := bool(lacking(self.plan.expected)) or self.network.timed):
+            deployment.unreconciled = seeking
+            Deployment.objects.filter(pk=deployment.pk).update(unreconciled=seeking)
+
+
+def _steps(runs: Sequence[Run]) -> Sequence[Run]:
+    """Take steps until all deployments have to wait. Each round reads the rows of all at once, and writes them so."""
+    going = sorted(runs, key=lambda run: run.deployment.created_at)
+    _observe(going, now := timezone.now())
+    shared = len(runs) > 1 and any(run.bidding != Waiting() or run.may_commit_late for run in runs)
+    if shared or any(run.may_commit_late and not run.at_rest for run in runs):
+        lock_for_commits([run.deployment for run in runs])
+    # With the ledgers in its hand, a batch may rely on what it has read.
+    with snapshot() if shared else nullcontext():
+        while going := [run for run in going if not run.at_rest]:
+            with lines_together():
+                _take([run for run in going if not run.plan.placing], now)
+                for run in [run for run in going if run.plan.placing]:
+                    _place(run, now)
+            _observe([run for run in going if not run.at_rest], now := timezone.now())
+    for run in runs:
+        run.close(now)
+    return runs
+
+
+def _observe(runs: Sequence[Run], now: datetime) -> None:
+    observed = observe_all({run.deployment: run.bidding for run in runs}, now)
+    for run, facts in zip(runs, observed, strict=True):
+        run.network = network_follow(run.deployment, facts, now)
+        run.decide(facts, now)
+
+
+def _take(runs: Sequence[Run], now: datetime) -> None:
+    apply({run.deployment: run.plan for run in runs}, now)
+    for run in runs:
+        run.carry_on(now)
+
+
+def _place(run: Run, now: datetime) -> None:
+    """Take the steps of one deployment until it has its room or waits for it. The bids of the next one count that."""
+    while not run.at_rest:
+        _take([run], now)
+        if run.at_rest or run.bidding in (None, Waiting()):
+            return
+        now = timezone.now()
+        if isinstance(run.bidding, Won) and len(run.plan.actions) == 1:  # bids change no instance and no part
+            run.decide(replace(run.plan.expected, bidding=run.bidding, round=run.deployment.attempt), now)
+        else:
+            _observe([run], now)

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
+from itertools import zip_longest
+from typing import TypeGuard
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.lifecycle import allocations_stop, allocations_write_off, ask_start
-from deployments.allocation.services.uptime import settle_soon
+from deployments.allocation.services.waking import wake_nodes
 from deployments.engine import instances
 from deployments.engine import plan as actions
-from deployments.engine.bidding import Bidder
 from deployments.engine.effects import wish_of
-from deployments.engine.facts import Bidding, Facts, Waiting
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
 from deployments.engine.rules.retiring import displacement
 from deployments.engine.update import course
-from deployments.models import Allocation, Deployment, Job, Part
+from deployments.models import LOCK_ORDER, Allocation, Deployment, Job, Part
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services import queue
 from deployments.remote.services.parts import part_release, parts_tell
@@ -30,35 +32,57 @@ from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
+from node.logger.rules.context import bind
 from node.logger.rules.spans import happened
 from node.machine.services.kept import kept_drop
 from node.machine.services.ledger import release
 from node.pages.rules.formats import count
-from node.wake import node_queue, wake
+from node.wake import wake
 
 logger = logging.getLogger(__name__)
 CLEAN_UP = "workers.tasks.execute.clean_up"
 ROOM_ELSEWHERE = "workers.tasks.orchestrate.room_elsewhere"
 
 
-def apply(deployment: Deployment, plan: Plan, bidder: Bidder, now: datetime) -> Bidding:
-    """Carry out a plan in the caller's transaction; return what has come of its bids, if it asks for any."""
-    placing = None
-    for action in plan.actions:
-        if isinstance(action, actions.OnAllocations):
-            placing = action
-        else:
-            _carry_out(deployment, plan.facts, action, now)
-    if isinstance(placing, actions.Commit):
-        record(deployment, EventKind.BID, placing.reason)
-    _store_status(deployment, plan, now)
-    announce(deployment, {one.machine.id for one in plan.facts.live if not one.site})
-    # Bids come last: the deadline and the volumes' places depend on the status.
-    if isinstance(placing, actions.AskForBids):
-        return bidder.ask(plan.expected, placing, now)
-    if isinstance(placing, actions.Commit):
-        return bidder.commit(plan.expected, placing, now)
-    return Waiting() if any(isinstance(action, actions.Enqueue) for action in plan.actions) else None
+def apply(plans: Mapping[Deployment, Plan], now: datetime) -> None:
+    """Carry out the plans of locked deployments, but for their bids. Each plan keeps the order of its actions."""
+    queues = [
+        [(deployment, action) for action in plan.actions if not isinstance(action, actions.OnAllocations)]
+        for deployment, plan in plans.items()
+    ]
+    for column in zip_longest(*queues):
+        due = list(filter(None, column))
+        _launch(due)
+        for deployment, action in due:
+            _carry_out(deployment, plans[deployment].facts, action, now)
+    for deployment, plan in plans.items():
+        if isinstance(plan.placing, actions.Commit):
+            record(deployment, EventKind.BID, plan.placing.reason)
+    _store_all({deployment: _status_after(deployment, plan, now) for deployment, plan in plans.items()})
+    for deployment, plan in plans.items():
+        _follow_status(deployment, plan)
+        announce(deployment, {one.machine.id for one in plan.facts.live if not one.site})
+    ended = ((deployment.pk, plan.expected) for deployment, plan in plans.items() if plan.expected.ended)
+    wake_nodes(
+        ((one.machine.id, key) for key, facts in ended for one in facts.instances if not one.site), CLEAN_UP
+    )
+
+
+def _launch(due: Sequence[tuple[Deployment, Action]]) -> None:
+    """Write the two actions of every launch for all deployments at once."""
+    if serving := [key for _, action in due if _is_first_to_serve(action) for key in action.keys]:
+        instances.serve(Allocation.objects.filter(pk__in=serving))
+    if starting := [
+        Allocation(pk=one.key, deployment=deployment, attempt=one.attempt, node_id=one.machine.id)
+        for deployment, action in due
+        if isinstance(action, actions.Start)
+        for one in action.instances
+    ]:
+        ask_start(starting)
+
+
+def _is_first_to_serve(action: Action) -> TypeGuard[actions.SwitchOver]:
+    return isinstance(action, actions.SwitchOver) and all(one.current for one in action.instances)
 
 
 def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: datetime) -> None:
@@ -98,13 +122,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
         record(deployment, EventKind.COMMIT, f"committed {count(len(held), 'allocation')}")
     match action:
         case actions.Start():
-            ask_start(
-                [
-                    Allocation(pk=one.key, attempt=one.attempt, node_id=one.machine.id)
-                    for one in action.instances
-                ]
-            )
-            return
+            return  # see `_launch`
         case actions.WriteOff():
             allocations_write_off(rows, action.cause, action.reason, now)
             kind = EventKind.SHUTDOWN if action.cause == Cause.UNCONFIRMED else EventKind.RECOVERY
@@ -117,9 +135,8 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
             instances.give_addresses(deployment, rows)
             record(deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000])
         case actions.SwitchOver():
-            instances.switch_over(
-                deployment, rows, replacing=not all(one.current for one in action.instances)
-            )
+            if not _is_first_to_serve(action):
+                instances.switch_over(deployment, rows)
             instances.give_addresses(deployment, rows)
         case actions.CallUp():
             rows.update(spare=False)
@@ -151,7 +168,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
 def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: datetime) -> None:
     running = {one.id: one for one in facts.predecessors if not one.stopping}
     # A predecessor may be a successor too, and lock the older ones. So everybody locks the newest first.
-    rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by("-created_at")
+    rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by(*LOCK_ORDER)
     for old in list(rows):
         stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
         # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
@@ -173,7 +190,8 @@ def _take_over(deployment: Deployment, now: datetime) -> None:
         publications_pass_on(deployment, ensemble_in(deployment.version_id), replaces=True, now=now)
 
 
-def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
+def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str, object]:
+    """Return the fields of a deployment's status after a plan, and put a change on its timeline."""
     before, after = plan.facts, plan.expected
     if deployment.predecessors and not before.predecessors and before.desired is Desired.RUN:
         _take_over(deployment, now)
@@ -191,20 +209,21 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
         )
         news = News.END if after.ended else None
         record(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
-        logger.info("%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news)
+        with bind(deployment=deployment.pk):
+            logger.info(
+                "%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news
+            )
         happened("status", status=after.status.value)
     if after.ended:
         unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in after.instances)
         stopped, ran = after.desired is Desired.STOP, after.running_at is not None
         values["outcome"] = outcome_of(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
         values["completed_at"] = now
-    _store(deployment, **values)
-    started = after.running_at != before.running_at or (before.status, after.status) == (
-        Status.UPDATING,
-        Status.RUNNING,
-    )
-    for node_id in {one.machine.id for one in after.live if not one.site} if started else ():
-        settle_soon(deployment.pk, node_id)
+    return values
+
+
+def _follow_status(deployment: Deployment, plan: Plan) -> None:
+    before, after = plan.facts, plan.expected
     if after.ended or (after.status is not before.status and after.status is Status.PROVISIONING):
         series_wake(deployment.series)
     if after.ended:
@@ -212,9 +231,7 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
 
 
 def _finish(deployment: Deployment, facts: Facts) -> None:
-    """Remove what the instances shared on this site's nodes, and wake the deployments that wait for this one."""
-    for node_id in {one.machine.id for one in facts.instances if not one.site}:
-        wake(CLEAN_UP, deployment.pk, queue=node_queue(node_id))
+    """Wake the deployments that wait for one that has ended."""
     if any(one.site for one in facts.instances) and queue.anybody_waits():
         wake(ROOM_ELSEWHERE, str(deployment.orchestrator_id), queue="orchestrator")
     if spared := [one.id for one in facts.predecessors if not one.stopping]:
@@ -227,8 +244,19 @@ def _finish(deployment: Deployment, facts: Facts) -> None:
 
 
 def _store(deployment: Deployment, **values: object) -> None:
-    """Store the values that differ, in the row and in the object."""
-    if changed := {name: value for name, value in values.items() if getattr(deployment, name) != value}:
-        Deployment.objects.filter(pk=deployment.pk).update(**changed)
-        for name, value in changed.items():
-            setattr(deployment, name, value)
+    _store_all({deployment: values})
+
+
+def _store_all(wanted: Mapping[Deployment, Mapping[str, object]]) -> None:
+    """Store the values that differ, in the rows and in the objects. Rows with the same change share a statement."""
+    changes = {
+        deployment: {name: value for name, value in values.items() if getattr(deployment, name) != value}
+        for deployment, values in wanted.items()
+    }
+    while changes := {deployment: change for deployment, change in changes.items() if change}:
+        change = next(iter(changes.values()))
+        alike = [deployment for deployment, other in changes.items() if other == change]
+        Deployment.objects.filter(pk__in=[deployment.pk for deployment in alike]).update(**change)
+        for deployment in alike:
+            for name, value in changes.pop(deployment).items():
+                setattr(deployment, name, value)

@@ -17,7 +17,7 @@ from deployments.bids.services.predecessors import Change, beside_own, replaced_
 from deployments.cost.rules.tariff import storage_words
 from deployments.cost.services.budgets import USED_UP
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
-from deployments.engine.plan import AskForBids, Commit
+from deployments.engine.plan import AskForBids, Commit, Plan
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
 from deployments.engine.subjects import Machine
@@ -103,7 +103,13 @@ class Bidder:
         self._deployment, self._usage, self._has_room = deployment, usage, has_room
         self._winners: Mapping[str, Bid] = {}
 
-    def ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
+    def carry_out(self, plan: Plan, now: datetime) -> Bidding:
+        """Return what comes of a plan's bids, if it has any. The rest is applied: deadline and volumes depend on it."""
+        if isinstance(plan.placing, AskForBids):
+            return self._ask(plan.expected, plan.placing, now)
+        return self._commit(plan.expected, plan.placing, now) if isinstance(plan.placing, Commit) else None
+
+    def _ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
         """Begin a round, or go on with the open one, and return how it stands."""
         deployment = self._deployment
         ensemble = ensemble_in(deployment.version_id)
@@ -140,7 +146,7 @@ class Bidder:
         self._winners = decided.winners
         return won_by(decided.providers)
 
-    def commit(self, facts: Facts, action: Commit, now: datetime) -> Uncommitted | None:
+    def _commit(self, facts: Facts, action: Commit, now: datetime) -> Uncommitted | None:
         """Commit the winning bids of this site, and ask the other sites to commit theirs."""
         deployment = self._deployment
         ensemble = narrowed(ensemble_in(deployment.version_id), action.names, {})

@@ -10,10 +10,12 @@ from datetime import datetime
 
 from django.db.models import QuerySet
 
+from capabilities.rules.snapshot import read_once
 from deployments.allocation.rules.recovery import sharers
 from deployments.allocation.services.lifecycle import allocations_stop
 from deployments.allocation.services.names import arrange_soon
-from deployments.allocation.services.recovery import START, attempt_again, attempt_end_ask
+from deployments.allocation.services.recovery import attempt_again, attempt_end_ask
+from deployments.allocation.services.waking import wake_nodes
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.parts import with_environment
 from deployments.models import STOPPING, Allocation, Deployment
@@ -24,7 +26,6 @@ from deployments.version.selectors import ensemble_in, wanted_in
 from deployments.volume.places import note_left_behind
 from node.machine.services.ledger import keep
 from node.models import Node
-from node.wake import node_queue, wake
 
 Status = Allocation.Status
 
@@ -32,10 +33,9 @@ Status = Allocation.Status
 def prepare(rows: QuerySet[Allocation]) -> None:
     """Let instances stand by, and wake the workers that prepare those of this site."""
     rows.update(desired=Desired.STANDBY)
-    here = dict(rows.filter(node__site="").values_list("pk", "node_id"))
-    keep(here)  # nobody knows how long they wait for their turn
-    for key, node_id in here.items():
-        wake(START, key, queue=node_queue(node_id))
+    here = list(rows.filter(node__site="").values_list("pk", "node", "deployment"))
+    keep([key for key, _, _ in here])  # nobody knows how long they wait for their turn
+    wake_nodes((node_id, deployment_id) for _, node_id, deployment_id in here)
 
 
 def run_beside(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
@@ -44,14 +44,18 @@ def run_beside(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     rows.update(desired=Desired.RUN)
 
 
-def switch_over(deployment: Deployment, rows: QuerySet[Allocation], *, replacing: bool) -> None:
-    """Let instances run and serve. `replacing`: some take the place of others."""
-    if replacing:
-        before = Allocation.objects.filter(pk__in=_succeed(deployment, rows))
-        before.update(current=False, desired=Desired.RETIRE)
+def serve(rows: QuerySet[Allocation]) -> None:
+    """Let instances run and serve."""
     rows.update(desired=Desired.RUN, current=True)
+
+
+def switch_over(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
+    """Let instances serve in the place of those before them."""
+    before = Allocation.objects.filter(pk__in=_succeed(deployment, rows))
+    before.update(current=False, desired=Desired.RETIRE)
+    serve(rows)
     serving = rows.filter(node__site="", status=Status.RUNNING).order_by().values_list("node", flat=True)
-    for node_id in set(serving) if replacing else ():
+    for node_id in set(serving):
         arrange_soon(deployment.pk, node_id)
 
 
@@ -73,11 +77,16 @@ def give_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     # Instances on one node find each other by name; those on several need each other's addresses.
     if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
         give_environment(rows.filter(node__site="", execution_id=""), environment_of(deployment))
-    if Node.known.count() > 1:
+    if _knows_several_nodes():
         note_left_behind(
             deployment, ensemble, {row.ensemble_node: row.node for row in rows.select_related("node")}
         )
         note_unkept(deployment, rows)
+
+
+@read_once
+def _knows_several_nodes() -> bool:
+    return Node.known.count() > 1
 
 
 def give_environment(rows: QuerySet[Allocation], values: Mapping[str, str]) -> None:

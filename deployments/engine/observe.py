@@ -57,14 +57,33 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
-    "in_way", "gap", "must_leave", "contract__ends_at",
+    "in_way", "gap", "must_leave", "contract__ends_at", "deployment_id",
 )  # fmt: skip
 
 
 def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> Facts:
     """Return the facts of a deployment. `bidding` is what this transaction has learned of its bids."""
+    return observe_all({deployment: bidding}, now)[0]
+
+
+def observe_all(biddings: Mapping[Deployment, Bidding], now: datetime) -> list[Facts]:
+    """Return the facts of several deployments. One query reads the instances of all."""
+    replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
+    rows: dict[str, list[Any]] = {deployment.pk: [] for deployment in biddings}
+    if rows:
+        kept = (
+            models.Allocation.objects.filter(deployment__in=list(rows))
+            .exclude(replaced)
+            .order_by("level", "pk")
+        )
+        for row in kept.values_list(*COLUMNS, *MACHINE, named=True):
+            rows[row.deployment_id].append(row)
+    return [_facts(deployment, rows[deployment.pk], bidding, now) for deployment, bidding in biddings.items()]
+
+
+def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: datetime) -> Facts:
     version, unreadable = _version(deployment)
-    instances = tuple(_instances(deployment, version, now))
+    instances = tuple(_instances(deployment, rows, version, now))
     # A first round that has placed something here has left no part without instances.
     may_have_parts = deployment.attempt > bool(instances) or any(one.site for one in instances)
     parts = _parts(deployment, now) if may_have_parts and not deployment.site else {}
@@ -134,10 +153,9 @@ def _version(deployment: Deployment) -> tuple[Mapping[str, Wanted], str]:
         return {}, f"its ensemble cannot be read: {fault}"
 
 
-def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datetime) -> Iterator[Instance]:
-    replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
-    kept = deployment.instances.exclude(replaced).order_by("level", "pk")
-    rows = list(kept.values_list(*COLUMNS, *MACHINE, named=True))
+def _instances(
+    deployment: Deployment, rows: Sequence[Any], version: Mapping[str, Wanted], now: datetime
+) -> Iterator[Instance]:
     columns = {row.node_id: row[len(COLUMNS) :] for row in rows}
     # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
     machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}

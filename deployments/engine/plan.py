@@ -279,6 +279,11 @@ class Plan:
         """Whether there is nothing to do or to say."""
         return not self.actions and self.expected is self.facts
 
+    @property
+    def placing(self) -> OnAllocations | None:
+        """Its action that asks for bids or commits them."""
+        return next((action for action in reversed(self.actions) if isinstance(action, OnAllocations)), None)
+
 
 def names_of(instances: Iterable[Instance]) -> str:
     """Return the names of instances as a list in a sentence."""

@@ -168,7 +168,7 @@ def _take_wishes(
     ]:
         Allocation.objects.filter(pk__in=called).update(spare=False)
     if len(changes) + bool(again) + (not wishes.keys() <= rows.keys()) > 1:
-        lock_for_commits(deployment)
+        lock_for_commits([deployment])
     for leased, keys in leases.items():
         Allocation.objects.filter(pk__in=keys).update(leased=leased)
     for desired in (one for one in reversed(ORDER) if one in changes):
@@ -185,7 +185,7 @@ def _take_wishes(
             instances.prepare(changed)
     if serving:
         taking = Allocation.objects.filter(pk__in=serving, desired=Desired.RUN)
-        instances.switch_over(deployment, taking, replacing=True)
+        instances.switch_over(deployment, taking)
     if Desired.RETIRE in changes:
         admission.recount(deployment)
     _again(invoker, deployment, asked, again, now)
@@ -196,7 +196,10 @@ def _take_wishes(
 
 
 def _take_over(deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str]) -> None:
-    instances.switch_over(deployment, rows, replacing=rows.filter(current=False).exists())
+    if rows.filter(current=False).exists():
+        instances.switch_over(deployment, rows)
+    else:
+        instances.serve(rows)
     instances.give_environment(rows.filter(execution_id=""), environment)
 
 

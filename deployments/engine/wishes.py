@@ -16,7 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
-from deployments.allocation.services.recovery import START
+from deployments.allocation.services.waking import wake_nodes
 from deployments.bids.services.predecessors import replaced_by
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
@@ -35,7 +35,6 @@ from deployments.submit import deadline_seconds, refuse_unready
 from deployments.version.selectors import ensemble_in
 from deployments.volume.services import refuse_second_writer
 from deployments.volume.told import volumes_told
-from node.wake import node_queue, wake
 
 Status = Allocation.Status
 
@@ -90,7 +89,7 @@ def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> 
         instances.stop(deployment, rows, Desired.RETIRE, f"asked for by {name}", timezone.now())
     elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
         Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
-        wake(START, row.pk, queue=node_queue(row.node_id))
+        wake_nodes([(row.node_id, deployment.pk)])
     elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have their first attempt before them
         instances.again(deployment, row, f"asked for by {name}", timezone.now())
     record(

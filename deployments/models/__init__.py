@@ -13,7 +13,14 @@ from deployments.models.bids import Bid, BidRequest
 from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
-from deployments.models.deployment import DOCUMENTS, OF_ARRAY, UNLISTED, Deployment, DeploymentEvent
+from deployments.models.deployment import (
+    DOCUMENTS,
+    LOCK_ORDER,
+    OF_ARRAY,
+    UNLISTED,
+    Deployment,
+    DeploymentEvent,
+)
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
@@ -29,6 +36,7 @@ from deployments.models.vm import VmImage
 
 __all__ = [
     "DOCUMENTS",
+    "LOCK_ORDER",
     "OF_ARRAY",
     "RESTARTING",
     "STOPPING",

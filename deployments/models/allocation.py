@@ -20,7 +20,6 @@ from node.machine.rules.instances import instance_id, public_id
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.volume.people import keeper
-from node.workers.claims import Leased
 
 # The attempt that runs has to end: for good, or for the next one.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
@@ -29,7 +28,7 @@ SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, De
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
 
 
-class Allocation(Recorded, Leased):
+class Allocation(Recorded):
     """An instance: one allocation of a version on one node. Its row is never reused or deleted to move it.
 
     The fields `desired...` are its wish. `status` and what follows it are the facts that its node reports. If an
@@ -51,8 +50,6 @@ class Allocation(Recorded, Leased):
         "health_failures",
         "health_checked_at",
         "notes",
-        "lease_until",
-        "lease_token",
         "version",
         "generation",
     )

@@ -27,6 +27,8 @@ from node.volume.people import KEY_LENGTH
 UNLISTED = ("reasons",)
 # The same for lists of what belongs to deployments.
 DOCUMENTS = (*UNLISTED, "demand")
+# Whoever locks several deployments does so in this order. A successor comes before its predecessors.
+LOCK_ORDER = ("-created_at", "pk")
 # The beginning of `Deployment.series` for the tasks of an array, and for the runs of a schedule.
 OF_ARRAY, OF_SCHEDULE = "array:", "schedule:"
 

@@ -61,6 +61,8 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     A second copy stays private, and so does a deployment that only uses the name of an old one again.
     A publication keeps its publisher, who must be allowed to publish the new deployment, too.
     """
+    if not WebAddress.objects.filter(owner=new.owner, deployment_name=new.name).exists():
+        return
     lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
 
     def succeeds(old: Deployment) -> bool:

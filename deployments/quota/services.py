@@ -10,6 +10,7 @@ from django.db.models import Q, Sum
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.snapshot import read_once
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.ensemble.document import ensemble_of
@@ -29,6 +30,7 @@ def limits_in(row: Quota | None) -> Limits:
     return Limits(**{name: getattr(row, name) for name in NOTHING.document()}) if row else NOTHING
 
 
+@read_once
 def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
     """Return the limits that apply to an account, those set only for it, and those for everybody."""
     rows = {row.identity_id: row for row in Quota.objects.filter(Q(identity=identity) | Q(identity=None))}

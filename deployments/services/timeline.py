@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from datetime import datetime
 from typing import Any
 
@@ -16,6 +18,7 @@ from node.wake import NETWORK, wake
 
 # The task that reports a job to its orchestrator.
 REPORT = "workers.tasks.sites.report"
+_gathered: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", default=None)
 
 
 def record(
@@ -31,7 +34,7 @@ def record(
     """Add a line to the deployment's timeline. With `news`, its owner may get a notice."""
     # The orchestrator tells of a job, and an array of its tasks.
     untold = news is not None and not deployment.site and not deployment.is_array_task
-    DeploymentEvent.objects.create(
+    line = DeploymentEvent(
         deployment=deployment,
         allocation=allocation,
         kind=kind,
@@ -41,6 +44,25 @@ def record(
         news=news,
         untold=untold or None,
     )
+    if (gathered := _gathered.get()) is None:
+        line.save()
+    else:
+        gathered.append(line)
+
+
+@contextmanager
+def lines_together() -> Iterator[None]:
+    """Write the lines of a block in one statement at its end. The block is part of a transaction, and reads none."""
+    if _gathered.get() is not None:
+        yield
+        return
+    lines: list[DeploymentEvent] = []
+    token = _gathered.set(lines)
+    try:
+        yield
+    finally:
+        _gathered.reset(token)
+    DeploymentEvent.objects.bulk_create(lines)
 
 
 def page_of(deployment_id: str) -> str:

@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.recovery import START
+from deployments.allocation.services.waking import wake_nodes
 from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import REPORT, announce
@@ -84,9 +84,7 @@ def routers_set(deployment: Deployment, plan: Plan | None, nodes: Collection[UUI
             Router.objects.update_or_create(deployment=deployment, node_id=node_id, defaults=values)
         wake(JOIN, deployment.pk, queue=node_queue(node_id))
         if _anybody_waits(had.get(node_id)) and not _anybody_waits(wanted):
-            pending = deployment.instances.filter(node=node_id, status=Allocation.Status.PENDING)
-            for key in pending.exclude(execution_id="").values_list("pk", flat=True):
-                wake(START, key, queue=node_queue(node_id))
+            wake_nodes([(node_id, deployment.pk)])
 
 
 def _anybody_waits(plan: Mapping[str, Any] | None) -> bool:

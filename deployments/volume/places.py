@@ -16,6 +16,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
+from capabilities.rules.snapshot import read_once
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
 from deployments.bids.services.predecessors import claimant_of
@@ -114,6 +115,8 @@ def places_of(
     """Return the place of each ensemble node of the owner's deployment with the name `called` and the id `key`."""
     mounted = {name: names_mounted(ensemble, name) for name in ensemble.nodes}
     wanted = set().union(*mounted.values())
+    if not wanted and called not in _with_unnamed_volumes(owner):
+        return {name: Place(spec, {}) for name, spec in ensemble.nodes.items()}
     unnamed = Q(deployment_name=called, allocation_name__in=list(ensemble.allocations))
     if key:
         # Deployments of one name that run side by side have unnamed volumes of their own. A successor takes them over.
@@ -139,6 +142,12 @@ def places_of(
                 copies[volume] = own or ([] if name in further else listed)
         places[name] = Place(spec, {volume: listed for volume, listed in copies.items() if listed})
     return places
+
+
+@read_once
+def _with_unnamed_volumes(owner: Identity) -> frozenset[str]:
+    """Return the names of the owner's deployments that have unnamed volumes."""
+    return frozenset(Volume.objects.filter(owner=owner).order_by().values_list("deployment_name", flat=True))
 
 
 def _further_copies(ensemble: Ensemble) -> set[str]:

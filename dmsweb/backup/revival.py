@@ -10,8 +10,10 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import Ending, allocation_ended, drop_leases
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.reports import allocation_ended
 from deployments.models import Allocation
+from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules.failures import Cause
 from dmsweb.home import Home
 from node.backup.models import BackupRepository, Snapshot
@@ -58,7 +60,7 @@ def workloads_end() -> None:
     Only rows change here, because this may be a rehearsal on the machine of the original.
     """
     node = host_node()
-    drop_leases(node.pk)
+    part_claims_drop()
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
     with unsent():
         for key in list(running.values_list("pk", flat=True)):

@@ -13,6 +13,7 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import identity_named, team_get
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.snapshot import read_once
 from node.actors.registry import Call
 from node.allowance.rules import EVERYBODY, Way, read
 from node.machine.services.hardware import node_event
@@ -39,6 +40,7 @@ def _rows(node_id: UUID, person_id: int | None) -> QuerySet[Allowance]:
     return Allowance.objects.filter(theirs, node=node_id)
 
 
+@read_once
 def allowed_to(node: Node, asker: Identity) -> frozenset[str]:
     """Return the allowances of a node that apply to `asker`, as texts."""
     return frozenset(_rows(node.pk, _person(asker)).values_list("allowance", flat=True))

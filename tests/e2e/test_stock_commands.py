@@ -28,7 +28,7 @@ LINES = (
     "celery -A dmsweb worker --beat",
 )
 INSTALL, SET_UP, WEB, WORKER = LINES
-STARTING = ("workers.tasks.orchestrate.advance", "workers.tasks.execute.start")
+STARTING = ("workers.tasks.orchestrate.advance", "workers.tasks.execute.sync")
 
 
 @pytest.fixture

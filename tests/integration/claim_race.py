@@ -23,7 +23,6 @@ if __name__ == "__main__":
     django.setup()
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services import lifecycle
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Part
 from deployments.remote.services import conversation
@@ -74,39 +73,17 @@ def part_of(row: Allocation) -> Part:
 
 
 def one_of_many_gets_the_claim(node: Node) -> None:
-    row, together, winners = due(node), FORKS.Barrier(WORKERS), FORKS.Value("i", 0)
+    part, together, winners = part_of(due(node)), FORKS.Barrier(WORKERS), FORKS.Value("i", 0)
 
     def race() -> None:
         together.wait(WAIT_S)
-        if lifecycle.claim(row.pk, now=timezone.now(), lease_s=600):
+        if conversation.part_claim(part.pk, timezone.now()):
             with winners.get_lock():
                 winners.value += 1
 
     for process in [worker(race) for _ in range(WORKERS)]:
         ends_well(process)
     assert winners.value == 1
-
-
-def a_paused_holder_of_an_allocation_changes_nothing(node: Node) -> None:
-    row = due(node)
-
-    def late(pause: Callable[[], None]) -> None:
-        mine = lifecycle.claim(row.pk, now=timezone.now(), lease_s=60)
-        assert mine
-        pause()
-        with pytest.raises(Interrupted):
-            lifecycle.renew(mine, "of the first")
-        assert not lifecycle.allocation_started(mine, priv_addr="", started_at=None)
-        assert not lifecycle.allocation_ended(mine, lifecycle.Ending("start_failed"))
-        lifecycle.let_go(mine, progress="of the first")
-
-    first = paused(late)
-    second = lifecycle.claim(row.pk, now=timezone.now() + LATER, lease_s=60)
-    assert second
-    before = Allocation.objects.values().get(pk=row.pk)
-    ends_well(first)
-    assert Allocation.objects.values().get(pk=row.pk) == before
-    assert lifecycle.allocation_started(second, priv_addr="", started_at=None)
 
 
 def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
@@ -133,17 +110,15 @@ def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
 
 
 def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
-    def holder() -> tuple[BaseProcess, Callable[[], list[bool]]]:
+    def holder() -> tuple[BaseProcess, Callable[[], bool]]:
         row = due(node)
         part = part_of(row)
 
         def hold(pause: Callable[[], None]) -> None:
-            assert lifecycle.claim(row.pk, now=timezone.now(), lease_s=600)
             assert conversation.part_claim(part.pk, timezone.now())
             pause()
 
-        rows = Allocation.objects.filter(pk=row.pk), Part.objects.filter(pk=part.pk)
-        return paused(hold), lambda: [one.get().lease_until is not None for one in rows]
+        return paused(hold), Part.objects.filter(pk=part.pk).exclude(lease_until=None).exists
 
     a_worker_has_ended()  # those of the rounds before
     (living, of_living), (killed, of_killed) = holder(), holder()
@@ -151,8 +126,8 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
     killed.kill()
     killed.join(WAIT_S)
     assert [a_worker_has_ended(), a_worker_has_ended()] == [True, False]
-    lifecycle.drop_leases(node.pk)
-    assert (of_living(), of_killed()) == ([True, True], [False, False])
+    conversation.part_claims_drop()
+    assert (of_living(), of_killed()) == (True, False)
     ends_well(living)
 
 
@@ -191,7 +166,6 @@ def main(rounds: int) -> None:
     try:
         for _ in range(rounds):
             one_of_many_gets_the_claim(node)
-        a_paused_holder_of_an_allocation_changes_nothing(node)
         a_paused_holder_of_a_part_changes_nothing(node)
         only_the_claims_of_an_ended_worker_are_dropped(node)
         work_for_one_key_is_repeated_by_the_worker_that_has_it()

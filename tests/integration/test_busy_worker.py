@@ -42,8 +42,8 @@ Worker = subprocess.Popen[bytes]
 
 @pytest.fixture(scope="module")
 def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Stock]:
-    """An onboarded site without a worker. No test outlasts a lease, so only a claim that was freed is taken again."""
-    settings = {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_STEP_LEASE_S": "3600", "DMS_PERIODIC_NOTED_S": "1"}
+    """An onboarded site without a worker."""
+    settings = {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_PERIODIC_NOTED_S": "1"}
     with ending(Stock(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
         tables_give(made.home)
         made.manage("migrate")
@@ -179,7 +179,7 @@ def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
         storing: "running",
         stopping: "running",
     }.items():
-        assert rows(stock, key, "status, attempt, reason, lease_until") == [(status, 1, "", None)]
+        assert rows(stock, key, "status, attempt, reason") == [(status, 1, "")]
     assert "results.tar" not in results(stock, storing) and not builders()
     service.reload()
     assert service.status == "running"
@@ -218,7 +218,7 @@ def test_the_other_ways_to_stop_a_worker_end_a_pull_too(
     else:
         stop(first, signal.Signals[how])
     assert BACKSTOP not in stock.output(first) and "Traceback" not in stock.output(first)
-    assert rows(stock, pulling, "status, attempt, lease_until") == [("pending", 1, None)]
+    assert rows(stock, pulling, "status, attempt") == [("pending", 1)]
     registry.answers.set()
     start(stock)
     working.reached(stock.site, pulling, "Completed")
@@ -231,15 +231,11 @@ def crowd(image: str, count: int) -> dict[str, Any]:
     return {"allocations": many, "nodes": {"here": {"allocations": list(many)}}}
 
 
-@pytest.mark.parametrize(
-    ("options", "pulls", "at_once"),
-    [("-c 4", 4, 1), ("", 50, NUMBERS.starts_at_once // 2)],
-)
-def test_hanging_pulls_delay_no_stop_no_lease_and_no_other_person(
-    stock: Stock, registry: HangingRegistry, tmp_path: Path, options: str, pulls: int, at_once: int
+def test_hanging_pulls_delay_no_stop_no_sweep_and_no_other_person(
+    stock: Stock, registry: HangingRegistry, tmp_path: Path
 ) -> None:
-    site, other = stock.site, f"kim{pulls}"
-    start(stock, options)
+    site, other, pulls, at_once = stock.site, "kim", 50, NUMBERS.starts_at_once // 2
+    start(stock, "-c 4")
     service = working.deploy(site, working.ensemble("sleep 600"))
     working.reached(site, service, "Running")
     unwanted = working.deploy(site, crowd(registry.image, 1))
@@ -259,7 +255,6 @@ def test_hanging_pulls_delay_no_stop_no_lease_and_no_other_person(
     assert rows(stock, unwanted, "status") == [("terminated",)]
     wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="the next pull in its place")
     goes_on("SELECT last_run_at FROM node_periodictask WHERE name = 'sweep'")
-    goes_on("SELECT min(lease_until) FROM deployments_allocation")
 
     site.cli("user", "add", other)
     (tmp_path / "small.yaml").write_text(json.dumps(working.ensemble("true", kind="task")))

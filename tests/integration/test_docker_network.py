@@ -15,9 +15,9 @@ from docker import APIClient, DockerClient
 from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, site
+from tests.support import runner as run
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
-from workers.runner import reconciliation
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import network
 from workers.executors.docker.images import base
@@ -151,11 +151,11 @@ def test_a_leftover_network_that_a_stranger_uses_keeps_no_other(
     try:
         with monkeypatch.context() as patch:
             patch.setattr(site.docker, "deployments", lambda _: ["used", "free"])
-            reconciliation.compare(site.node)
+            run.compare(site.node)
         assert site.docker.deployments(did) == ["used"]
     finally:
         stranger.remove(force=True)
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert site.docker.deployments(did) == []
 
 

@@ -12,7 +12,7 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from deployments.allocation.services import lifecycle
+from deployments.allocation.services import waking
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.logs.query import LogQuery
@@ -21,16 +21,16 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.version.selectors import ensemble_in, wanted_in
 from node.models import Node, Reservation
+from tests.support import runner as run
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
-from workers.runner import reconciliation
-from workers.runner import services as run
-from workers.runner.disks import enforce_disk
-from workers.runner.request import work_dir
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError, State
 from workers.log.source import AllocationLogs, folder_of, keep_logs
+from workers.runner import advancing, reconciliation
+from workers.runner.disks import enforce_disk
+from workers.runner.request import work_dir
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -79,7 +79,7 @@ def test_a_start_that_nobody_foresaw_failing_fails_with_its_reason(node: Node) -
     Allocation.objects.filter(pk=row.pk).update(granted={"cpu": "?"})
     run.allocation_start(row.pk)
     row.refresh_from_db()
-    assert (row.status, row.reason, row.lease_until) == ("failed", "start_failed", None)
+    assert (row.status, row.reason) == ("failed", "start_failed")
     assert row.detail.startswith("the node could not prepare the allocation: ")
     assert status_of(row) == states.FAILED
     assert not Reservation.objects.exists()
@@ -89,7 +89,7 @@ def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
     broken = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     broken.versions.update(ensemble={"V1": {"allocations": 1}})
     good = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
-    reconciliation.take_up(node)
+    run.take_up(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}
     broken.refresh_from_db()
     assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its ensemble cannot be read")
@@ -103,7 +103,7 @@ def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node
     with pytest.raises(ValueError, match="not a V1 ensemble"):
         deployment_advance(row.deployment_id)
     Deployment.objects.update(desired="stop")
-    reconciliation.take_up(node)
+    run.take_up(node)
     assert status_of(row) == states.COMPLETED
 
 
@@ -113,8 +113,8 @@ def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:
     assert under_way(node, timezone.now()) == []
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     assert under_way(node, timezone.now()) == [row.deployment_id]
-    reconciliation.take_up(node)
-    reconciliation.take_up(node)
+    run.take_up(node)
+    run.take_up(node)
     assert status_of(row) == states.COMPLETED
     assert under_way(node, timezone.now()) == []
 
@@ -123,27 +123,29 @@ def test_what_has_passed_its_deadline_is_not_started_any_more(node: Node) -> Non
     deployment = submit(node, "service", "sleep", "600")
     late = timezone.now() - timedelta(seconds=1)
     Deployment.objects.filter(pk=deployment.pk).update(deadline_at=late)
-    reconciliation.take_up(node)
+    run.take_up(node)
     assert status_of(deployment) == states.FAILED
     assert not deployment.events.filter(text__contains="a0 started").exists()
     assert deployment.allocations.get().status == "terminated"
 
 
-def test_each_allocation_is_told_to_stop_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_is_told_once_to_stop_the_allocations_of_a_deployment(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     deployment = submit(node, "service", "sleep", "600", count=6)
     woken: list[str] = []
 
     def wake(task: str, key: str, *, queue: str) -> None:
-        if task == lifecycle.STOP:
+        if task == waking.SYNC:
             woken.append(key)
 
-    monkeypatch.setattr(lifecycle, "wake", wake)
+    monkeypatch.setattr(waking, "wake", wake)
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     for row in deployment.allocations.all():
         deployment_advance(deployment.pk)
         run.allocation_stop(row.pk)
     assert status_of(deployment) == states.COMPLETED
-    assert sorted(woken) == sorted(deployment.allocations.values_list("pk", flat=True))
+    assert woken == [deployment.pk]
 
 
 def test_what_never_ran_can_be_stopped_without_its_engine(
@@ -156,7 +158,7 @@ def test_what_never_ran_can_be_stopped_without_its_engine(
     row = deployment.allocations.get()
     run.allocation_start(row.pk)
     row.refresh_from_db()
-    assert (row.status, row.lease_until) == ("pending", None)
+    assert row.status == "pending"
     assert row.progress.startswith("waiting: ")
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
@@ -175,10 +177,10 @@ def test_a_stop_that_waits_for_the_engine_says_so(node: Node, monkeypatch: pytes
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     with monkeypatch.context() as patched:
         patched.setattr(executor, "stop", away)
-        reconciliation.take_up(node)
+        run.take_up(node)
     row.refresh_from_db()
-    assert (row.status, row.progress, row.lease_until) == ("running", "waiting: the engine is away", None)
-    reconciliation.take_up(node)
+    assert (row.status, row.progress) == ("running", "waiting: the engine is away")
+    run.take_up(node)
     assert status_of(row) == states.COMPLETED
 
 
@@ -201,14 +203,15 @@ def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machi
     remove, seen = executor.remove, list[str]()
 
     def removing(execution_id: str) -> None:
-        reconciliation.take_up(node)
+        reconciliation.take_up(node, runner)
         seen.append(status_of(row))
         remove(execution_id)
 
     monkeypatch.setattr(executor, "remove", removing)
+    runner = run.InlineRunner(node.pk)
 
     def ended() -> bool:
-        run.collect(row.execution_id)
+        reconciliation.compare(node, runner)
         return status_of(row) == states.COMPLETED
 
     wait_for(ended, what="its end")
@@ -221,6 +224,7 @@ def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
     # The sandbox may be ended for it before the script is done.
     wait_for(lambda: executor.disk_used_bytes(row.execution_id) > 1 << 20, what="its writing")
     enforce_disk(Allocation.objects.get(pk=row.pk))
+    run.collect(row.execution_id)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "disk_limit")
     assert "disk limit" in Deployment.objects.get(pk=row.deployment_id).reason
@@ -303,7 +307,7 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
         seen.append(executor.inspect(row.execution_id).state)
         return deployment_advance(deployment_id)
 
-    monkeypatch.setattr(run, "advance", look)
+    monkeypatch.setattr(advancing, "deployment_advance", look)
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     deployment_advance(row.deployment_id)
     run.allocation_stop(row.pk)
@@ -316,18 +320,13 @@ def test_an_end_that_the_listing_shows_is_collected_without_looking_at_what_runs
 ) -> None:
     runs, ended = started(node, "service", "sleep", "600"), started(node, "service", "sh", "-c", "sleep 0.3")
     looked: list[str] = []
-    real = run.collect
-
-    def collect(execution_id: str) -> None:
-        looked.append(execution_id)
-        real(execution_id)
-
-    monkeypatch.setattr(reconciliation, "collect", collect)
+    runner = run.InlineRunner(node.pk)
+    runner.note_ends = looked.extend
     executor = registry.executors(node.identity.did)["process"]
     wait_for(
         lambda: executor.inspect(ended.execution_id).state == State.EXITED, what="the end of the quick one"
     )
-    reconciliation.compare(node)
+    reconciliation.compare(node, runner)
     assert looked == [ended.execution_id]
     wait_for(partial(Allocation.objects.filter(pk=runs.pk, status="running").exists), what="the other")
 
@@ -339,7 +338,7 @@ def test_an_attempt_that_runs_too_long_is_ended_with_its_reason(node: Node) -> N
     assert row.status == "running"
 
     def over() -> bool:
-        reconciliation.take_up(node)
+        run.take_up(node)
         run.collect(row.execution_id)
         row.refresh_from_db()
         return row.status != "running"

@@ -25,14 +25,14 @@ from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import ended, eventually
+from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.runner import services as run
-from workers.runner.reconciliation import compare
-from workers.runner.terminals import AllocationTerminals
 from workers.browse.tree import CHUNK_BYTES
 from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker.images.base import REFERENCE
 from workers.files.results import Archive
+from workers.runner.reconciliation import compare
+from workers.runner.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
 pytestmark = pytest.mark.django_db(transaction=True)

@@ -14,10 +14,10 @@ from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.workers.stopping import Interrupted
 from tests.integration.turns import Site, container, row, site
-from workers.runner import hooks
-from workers.runner.request import request_of
 from workers.executors.docker.hooks import running
 from workers.log.source import AllocationLogs
+from workers.runner import hooks
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

@@ -36,11 +36,12 @@ from node.models import KeptContainer
 from node.wake import node_queue
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
+from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.runner import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, Mount, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.rules.container import container_name
+from workers.runner import reconciliation
 from workers.tasks.execute import remove_unwanted
 
 __all__ = ["site"]
@@ -184,7 +185,7 @@ def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service
     has_started(site, deployment, 1, times=1)
     inside(site, deployment, "touch /crash")
     site.until(lambda: row(deployment, "db").attempt == 2, "the crash")
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     has_started(site, deployment, 2, times=2)
 
     site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
@@ -195,7 +196,7 @@ def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service
         site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
         allocation_stop_ask(row(deployment, "db"), **asked)
         site.until(lambda: row(deployment, "db").status == "terminated", "the stop")
-        reconciliation.compare(site.node)
+        run.compare(site.node)
 
     stop()
     allocation_start_ask(row(deployment, "db"), **asked)
@@ -216,7 +217,7 @@ def crashed(site: Site, owner: Identity) -> Deployment:
     site.until(Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING).exists, "Running")
     inside(site, deployment, "touch /crash")
     site.until(Deployment.objects.filter(pk=deployment.pk, status=states.FAILED).exists, "its end")
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     return deployment
 
 
@@ -248,7 +249,7 @@ def test_the_container_of_a_crashed_service_goes_when_its_time_is_over(site: Sit
     crashed(site, world.make_owner())
     (left,) = site.docker.executions(site.node.identity.did)
     Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert site.docker.inspect(left.execution_id).state is State.GONE
     assert not KeptContainer.objects.exists()
 
@@ -270,13 +271,13 @@ def kept_mib(site: Site) -> int:
 def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None:
     deployment, did = stopped(site), site.node.identity.did
     assert kept_mib(site) == 2
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert (kept_mib(site), site.docker.deployments(did)) == (2, [])
 
     deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
     assert kept_mib(site) == 0
     shut_down(site, deployment)  # before its second attempt has begun
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert kept_mib(site) == 2
 
     deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
@@ -288,10 +289,10 @@ def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None
 def test_a_comparison_mends_the_count_of_kept_containers(site: Site) -> None:
     deployment = stopped(site)
     KeptContainer.objects.all().delete()
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert kept_mib(site) == 2
     site.docker.remove(row(deployment, "db").execution_id)
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert not KeptContainer.objects.exists()
 
 

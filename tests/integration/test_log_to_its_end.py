@@ -15,10 +15,10 @@ from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node
+from tests.support import runner as run
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
-from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.docker.images.base import REFERENCE
 from workers.log import reader, storage

@@ -15,11 +15,12 @@ from typing import Any
 import pytest
 from django.conf import settings
 from django.db import connection
-from django.utils import timezone
 from docker import DockerClient
 
 from capabilities.models import Identity
+from deployments.allocation.rules.assignments import Assignment, Wish
 from deployments.allocation.services.lifecycle import allocations_stop, with_all
+from deployments.allocation.services.recovery import upcoming
 from deployments.files.services import store_of
 from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment, Secret
@@ -28,14 +29,11 @@ from deployments.secret.services import secret_set
 from deployments.services.stop import stop_ask
 from dmsweb.cli.files.scan import scan
 from node.models import Volume
-from node.workers.claims import take
 from tests.integration.docker_registry import Registry, push, registry
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
+from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.runner import reconciliation
-from workers.runner.preparation import prepare
-from workers.runner.services import prepare_claimed
 from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.steps import label_of
@@ -43,6 +41,9 @@ from workers.files import fetching
 from workers.files.store import Store
 from workers.image import cleaning
 from workers.log.source import AllocationLogs
+from workers.runner import preparation
+from workers.runner.job import Job
+from workers.runner.sync import Runner
 from workers.volume.folders import volume_names
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -91,19 +92,43 @@ def app(*command: str, volume: tuple[Tree, ...] = (), **execution: Any) -> Tree:
     return tree
 
 
-def claimed(site: Site, tree: Tree) -> Allocation:
+def unbegun(site: Site, tree: Tree) -> Allocation:
     """Return an allocation without an attempt: it waits for another one, which starts with the worker's next turn."""
     deployment = site.deploy({"gate": container("sleep", "600"), "app": tree})
     rows = deployment.allocations.filter(name="app")
-    token = take(rows, now=timezone.now(), lease_s=60)
     allocation = with_all(rows).get()
-    allocation.claim = token
     assert (allocation.status, allocation.attempt, allocation.execution_id) == ("pending", 0, "")
     return allocation
 
 
+class Preparing(Runner):
+    """A runner for which the site wants only the preparation of one allocation."""
+
+    def __init__(self, allocation: Allocation) -> None:
+        super().__init__(allocation.node_id)
+        self.advance = lambda keys: None
+        self.rows = Allocation.objects.filter(pk=allocation.pk, status="pending")
+
+    def assignments(self, ended, now) -> list[Assignment]:
+        return [
+            Assignment(
+                key=one.pk, deployment_id=one.deployment_id, execution_id="", wish=Wish.PREPARE, due_at=now
+            )
+            for one in self.rows.filter(prepared_at=None, execution_id="")
+        ]
+
+
+def prepared(allocation: Allocation, runner: Preparing | None = None) -> bool:
+    runner = runner or Preparing(allocation)
+    runner.sync()
+    return runner.rows.exclude(prepared_at=None).exists()
+
+
+def prepare(allocation: Allocation) -> None:
+    preparation.prepare(Job(upcoming(allocation)))
+
+
 def start(site: Site, allocation: Allocation) -> None:
-    allocation.release()
     site.until(Allocation.objects.filter(pk=allocation.pk, status="running").exists, "the start")
 
 
@@ -119,9 +144,9 @@ def sh(site: Site, allocation: Allocation, line: str) -> str:
 
 
 def failure(allocation: Allocation) -> Allocation:
-    assert not prepare_claimed(allocation)
+    assert not prepared(allocation)
     ended = Allocation.objects.get(pk=allocation.pk)
-    assert (ended.status, ended.lease_until) == ("failed", None)
+    assert ended.status == "failed"
     assert list(ended.attempts.values_list("number", "cause", "started_at")) == [(1, ended.reason, None)]
     return ended
 
@@ -131,19 +156,19 @@ def left_for_builds() -> list[Path]:
 
 
 def test_a_missing_image_ends_the_allocation_with_its_cause(site: Site, store: Registry) -> None:
-    assert failure(claimed(site, app("true", image=f"{store.host}/no/such:1"))).reason == "image_missing"
+    assert failure(unbegun(site, app("true", image=f"{store.host}/no/such:1"))).reason == "image_missing"
 
 
 def test_a_secret_that_was_deleted_ends_the_allocation(site: Site, owner: Identity) -> None:
     secret_set("token", b"value", owner=owner, team=None, by=owner)
-    allocation = claimed(site, app("true", environment=["TOKEN=${secret:token}"]))
+    allocation = unbegun(site, app("true", environment=["TOKEN=${secret:token}"]))
     Secret.objects.all().delete()
     assert "there is no secret 'token'" in failure(allocation).detail
 
 
 def test_the_log_has_the_output_of_a_failed_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo mistake $((6 * 7)); false\n")
-    ended = failure(claimed(site, app("true", image="app", build={"context": folder})))
+    ended = failure(unbegun(site, app("true", image="app", build={"context": folder})))
     assert ended.reason == "build_failed"
     assert "mistake 42\n" in log(ended) and "mistake 42\n" in log(ended, follow=True)
     assert not list(settings.DMS_HOME.path("work", "built").glob("*"))
@@ -154,7 +179,7 @@ def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
     build = {"context": folder, "no_cache": True}
-    allocation = claimed(site, app("sh", "-c", "echo serves; sleep 600", image="app", build=build))
+    allocation = unbegun(site, app("sh", "-c", "echo serves; sleep 600", image="app", build=build))
     followed, until = bytearray(), time.monotonic() + 60
 
     def follow() -> None:
@@ -167,8 +192,10 @@ def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
 
     with ThreadPoolExecutor() as pool:
         following = pool.submit(follow)
-        assert prepare_claimed(allocation)
-        assert allocation.held().filter(status="pending", attempt=0, execution_id="").exists()
+        assert prepared(allocation)
+        assert Allocation.objects.filter(
+            pk=allocation.pk, status="pending", attempt=0, execution_id=""
+        ).exists()
         assert not docker_client.containers.list(
             all=True, filters={"label": f"dms.node={site.node.identity.did}"}
         )
@@ -187,13 +214,12 @@ def test_a_build_that_never_starts_leaves_only_its_log(
     site: Site, uploaded: Callable[[str, str], str]
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
-    allocation = claimed(site, app("true", image="app", build={"context": folder}))
+    allocation = unbegun(site, app("true", image="app", build={"context": folder}))
     prepare(allocation)
-    allocation.release()
     assert left_for_builds()
     stop_ask(allocation.deployment, "enough")
     site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
-    reconciliation.compare(site.node)
+    run.compare(site.node)
     assert not left_for_builds()
     assert "built 42\n" in log(allocation) and "built 42\n" in log(allocation, follow=True)
 
@@ -210,7 +236,7 @@ def test_cleaning_keeps_a_prepared_image(
         name = f"{store.host}/{by}@{docker_client.api.inspect_distribution(name)['Descriptor']['digest']}"
     # The image has no program, so a file brings one.
     prepare(
-        claimed(site, app("/tool", image=name, files=[{"path": "/tool", "content": "#!", "mode": "755"}]))
+        unbegun(site, app("/tool", image=name, files=[{"path": "/tool", "content": "#!", "mode": "755"}]))
     )
     assert cleaning.turn(site.node, lacking=1 << 62) == 0
     Allocation.objects.update(status="terminated")
@@ -226,7 +252,7 @@ def test_a_start_fetches_no_prepared_file_again(
 ) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nCOPY . /built\n")
     files = [{"path": "/shared", "bundle": folder}, {"path": "/own", "bundle": folder, "read_only": False}]
-    allocation = claimed(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
+    allocation = unbegun(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
     elsewhere, asked = Store(Path(shutil.move(store_of(owner).root, tmp_path / "elsewhere"))), []
 
     def fetch(digest: str, groups: list[list[str]]) -> Iterator[bytes]:
@@ -244,11 +270,13 @@ def test_a_start_fetches_no_prepared_file_again(
 
 def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo begun $((6 * 7)); sleep 600\n")
-    allocation = claimed(site, app("true", image="app", build={"context": folder}))
+    allocation = unbegun(site, app("true", image="app", build={"context": folder}))
+
+    runner = Preparing(allocation)
 
     def work() -> bool:
         with closing(connection):
-            return prepare_claimed(allocation)
+            return prepared(allocation, runner)
 
     with ThreadPoolExecutor() as pool:
         working = pool.submit(work)
@@ -256,6 +284,7 @@ def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) ->
             wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
         finally:
             allocations_stop(Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, "asked for")
+            runner.sync()
         assert not working.result()
     ended = Allocation.objects.get(pk=allocation.pk)
     assert (ended.status, ended.reason) == ("terminated", "stopped")
@@ -270,7 +299,7 @@ def test_what_runs_on_the_same_volume_is_not_disturbed(
         files = [{"path": "/data", "bundle": uploaded("page", text), "read_only": False}]
         return app("sleep", "600", volume=volumes, files=files, unnamed_volumes=[f"/cache-{text}"])
 
-    old = claimed(site, version("old", "data"))
+    old = unbegun(site, version("old", "data"))
     start(site, old)
     running = row(old.deployment, "app").execution_id
 
@@ -280,11 +309,11 @@ def test_what_runs_on_the_same_volume_is_not_disturbed(
         return site.docker.inspect(running), sh(site, old, "ls -lAi /data; cat /data/page"), rows, folders
 
     before = seen()
-    new = claimed(site, version("new", "other", "more"))
+    new = unbegun(site, version("new", "other", "more"))
     # Only a deployment that replaces the writer of a volume may name it.
     new.spec["volume"][0] = old.spec["volume"][0]
     new.save(update_fields=["spec"])
-    assert prepare_claimed(new)
+    assert prepared(new)
     assert seen() == before
     stop_ask(old.deployment, "replaced")
     start(site, new)

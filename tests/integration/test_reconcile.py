@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -15,20 +13,20 @@ from django.conf import settings
 from django.db import close_old_connections
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import drop_leases
 from deployments.engine.advance import deployment_advance
 from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.loss import node_beat
 from deployments.rules import states
 from node.models import Node, Reservation
+from tests.support import runner as run
 from tests.support.require import require
 from tests.unit.deployments import world
-from workers.runner import reconciliation
-from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.base import State
 from workers.log.source import AllocationLogs, folder_of
+from workers.runner import reconciliation
+from workers.runner.sync import Runner
 
 pytestmark = pytest.mark.django_db(transaction=True)
 WAIT_S = 30
@@ -93,9 +91,8 @@ def test_what_runs_is_adopted_by_a_new_worker(node: Node) -> None:
     row.refresh_from_db()
     assert row.status == "running"
     registry._made.clear()
-    drop_leases(node.pk)
-    reconciliation.compare(node)
-    reconciliation.take_up(node)
+    run.compare(node)
+    run.take_up(node)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 1)
     executor = registry.executors(node.identity.did)["process"]
@@ -107,7 +104,7 @@ def test_an_end_that_nobody_saw_is_found(node: Node) -> None:
     run.allocation_start(row.pk)
 
     def found() -> bool:
-        reconciliation.compare(node)
+        run.compare(node)
         row.refresh_from_db()
         return row.status == "failed"
 
@@ -122,7 +119,7 @@ def test_what_no_row_wants_is_removed(node: Node) -> None:
     Allocation.objects.filter(pk=row.pk).update(status="terminated")
     executor = registry.executors(node.identity.did)["process"]
     assert executor.inspect(row.execution_id).state == State.RUNNING
-    reconciliation.compare(node)
+    run.compare(node)
     assert executor.inspect(row.execution_id).state == State.GONE
 
 
@@ -130,7 +127,7 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
     service = world.allocation("service", **command("sh", "-c", "echo before; sleep 600"))
     nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": service}, nodes=nodes))
-    reconciliation.take_up(node)
+    run.take_up(node)
     old = deployment.allocations.get()
 
     def log_of(row: Allocation) -> bytes:
@@ -145,8 +142,8 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
     # Its next instance may well come to the same node.
     node_beat(node, timezone.now())
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
-    reconciliation.take_up(node)
-    reconciliation.compare(node)
+    run.take_up(node)
+    run.compare(node)
     new = deployment.allocations.get()
     assert (new.replaces, new.status, status_of(new)) == (old, "running", states.RUNNING)
     assert [one.allocation_id for one in executor.executions(node.identity.did)] == [new.pk]
@@ -155,25 +152,25 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
 
 def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    reconciliation.take_up(node)
+    run.take_up(node)
     row.refresh_from_db()
     assert row.status == "running"
     assert status_of(row) == states.RUNNING
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
-    reconciliation.take_up(node)
-    reconciliation.take_up(node)
+    run.take_up(node)
+    run.take_up(node)
     row.refresh_from_db()
     assert row.status == "terminated"
     assert status_of(row) == states.COMPLETED
 
 
-def test_two_workers_never_start_one_allocation_twice(node: Node) -> None:
+def test_messages_that_come_together_start_an_allocation_once(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    gate = threading.Barrier(4)
+    gate, runner = threading.Barrier(4), Runner(node.pk)
 
     def worker() -> None:
         gate.wait()
-        run.allocation_start(row.pk)
+        runner.sync()
         close_old_connections()
 
     threads = [threading.Thread(target=worker) for _ in range(4)]
@@ -186,6 +183,7 @@ def test_two_workers_never_start_one_allocation_twice(node: Node) -> None:
     executor = registry.executors(node.identity.did)["process"]
     assert len(executor.executions(node.identity.did)) == 1
     assert row.events.filter(text__contains="started").count() == 1
+    eventually(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
 
 
 def test_a_command_that_does_not_exist_says_so(node: Node) -> None:
@@ -199,29 +197,6 @@ def test_a_command_that_does_not_exist_says_so(node: Node) -> None:
     assert "no-such-program" in deployment.reason
 
 
-@pytest.mark.sqlite  # it forks, and a fork would share PostgreSQL's connection
-def test_a_worker_killed_while_starting_leaves_work_that_is_taken_up(node: Node) -> None:
-    row = deploy(node, "service", "sleep", "600")
-    pid = os.fork()
-    if pid == 0:  # a worker that dies with the claim in its hand
-        try:
-            from django.db import connections
-            from django.utils import timezone
-
-            from deployments.allocation.services.lifecycle import claim
-
-            connections.close_all()
-            claim(row.pk, now=timezone.now(), lease_s=600)
-        finally:
-            os.kill(os.getpid(), signal.SIGKILL)
-    os.waitpid(pid, 0)
-    row.refresh_from_db()
-    assert row.lease_until is not None
-    reconciliation.take_up(node)
-    row.refresh_from_db()
-    assert (row.status, row.attempt) == ("running", 1)
-
-
 def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
     restart = {"failure_recovery": "one_for_one", "restart": {"max": 1, "backoff": "100ms"}}
     tree = world.ensemble({"one": world.allocation("service", **command("sh", "-c", "exit 3"), **restart)})
@@ -230,8 +205,8 @@ def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
     row = deployment.allocations.get()
 
     def failed() -> bool:
-        reconciliation.take_up(node)
-        reconciliation.compare(node)
+        run.take_up(node)
+        run.compare(node)
         row.refresh_from_db()
         return row.status == "failed"
 

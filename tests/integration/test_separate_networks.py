@@ -25,8 +25,8 @@ from tests.integration.test_take_over import (
     web,
 )
 from tests.integration.turns import site
+from tests.support import runner as run
 from tests.support import versions
-from workers.runner import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.names import routes
@@ -83,7 +83,7 @@ def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
 
     shop.apply(web=web("v2", execution=inside(FRONT), healthcheck=CHECK), outer=proxy(FRONT))
     shop.settled()
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert networks_of(shop.engine, shop.deployment.pk) == ["front"]
 
 
@@ -94,7 +94,7 @@ def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop
     both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}
     inner = proxy(back | {"address": "10.213.240.2"})
     shop.deploy(web=web("v1", **both), inner=inner)
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert [len(one.attrs["NetworkSettings"]["Networks"]) for one in shop.fronts()] == [1, 1]
     assert shop.resolved("office", by="inner") == shop.resolved("web", by="inner")
     assert shop.row("inner").priv_addr == "10.213.240.2"
@@ -107,7 +107,7 @@ def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop
 
     stop_ask(shop.deployment, "enough")
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])
 
 

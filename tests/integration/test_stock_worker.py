@@ -114,7 +114,7 @@ def test_events_show_the_tasks_of_a_deployment(site: Site, beside: Stock) -> Non
     beside.says(events, "task succeeded")
     deployment = working.deploy(site, TASK)
     beside.says(events, deployment)
-    beside.says(events, "workers.tasks.execute.start")
+    beside.says(events, "workers.tasks.execute.sync")
     working.reached(site, deployment, "Completed")
 
 
@@ -140,7 +140,7 @@ def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
     try:
         working.kill(site, "redis")
         docker_client.containers.get(working.containers(deployment)[0]).kill()
-        wait_for(lambda: "wake workers.tasks.execute.collect" in site.log("worker"), what="the lost message")
+        wait_for(lambda: "wake workers.tasks.execute.sync" in site.log("worker"), what="the lost message")
     finally:
         supervisor.resume()
     assert working.reached(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137

@@ -28,13 +28,14 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from tests.integration.turns import Site, container, row, site
+from tests.support import runner as run
 from tests.support import versions
 from tests.support.services import free_port
 from tests.unit.deployments import world
-from workers.runner import names, reconciliation
 from workers.executors.docker.names import tool
 from workers.executors.docker.network import Networks, network_name
 from workers.executors.registry import container_name
+from workers.runner import names, reconciliation
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("image")]
 __all__ = ["site"]
@@ -219,7 +220,7 @@ def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_del
         new = shop.successor()
         while shop.row("web") != new:  # without the turn that would stop the old one
             shop.site.runner.turn()
-            reconciliation.take_up(shop.site.node, stop=lambda _: None)
+            run.take_up(shop.site.node, lambda assignment: assignment.wish != "stop")
         slow, begun = pool.submit(get, place, "/slow"), time.monotonic()
         shop.settled()
         assert slow.result().startswith("v1")

@@ -21,11 +21,11 @@ from deployments.volume.unnamed import going_with, name_for
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
-from workers.runner.disks import enforce_disk
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.pull import obtain
 from workers.executors.docker.starting import volumes
+from workers.runner.disks import enforce_disk
 from workers.volume.folders import owner_folder
 from workers.volume.services import SIZES
 

@@ -14,9 +14,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from node.models import Node
 from tests.integration.docker_rig import wait_for
+from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.runner import reconciliation
-from workers.runner import services as run
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.executors.docker.images.base import REFERENCE
@@ -46,7 +45,7 @@ class Site:
 
     def turn(self) -> None:
         """What a worker does all the time: start what waits, check, collect what has ended."""
-        reconciliation.take_up(self.node)
+        run.take_up(self.node)
         self.runner.turn()
         for row in Allocation.objects.filter(node=self.node, status="running"):
             run.collect(row.execution_id)

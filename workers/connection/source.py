@@ -9,13 +9,13 @@ from functools import partial
 from deployments.models import Allocation
 from deployments.outside import Unopened
 from deployments.remote.services.routing import site_of
-from workers.runner.terminals import allocation_row, executor_of
 from workers.connection.here import connect_here
 from workers.connection.node import connect_at_node
 from workers.connection.site import connect_at_site
 from workers.connection.threads import in_thread
 from workers.executors.base import ExecutorError, State
 from workers.remote.nodes.client import on_other_node
+from workers.runner.terminals import allocation_row, executor_of
 
 Factory = Callable[[], asyncio.Protocol]
 Connected = tuple[asyncio.Transport, asyncio.Protocol]

@@ -12,7 +12,6 @@ import io
 import logging
 import os
 import posixpath
-import secrets
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -37,7 +36,7 @@ from deployments.formats.archives import (
 from deployments.formats.results import Left, lost, still_held
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
-from node.workers.stopping import Interrupted, leave_if_stopping, pause
+from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.files.held import size_of
 from workers.log.storage import RESULTS, attempt_folder, kept_attempts
@@ -74,10 +73,9 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     directory = allocation.workload.execution.params.get("working_directory") or ""
     paths = [posixpath.join(directory, path) for path in allocation.workload.results]
     archive = attempt_folder(allocation, allocation.attempt) / RESULTS
-    # Each claim has a file of its own: the holder before may only be paused.
     for unfinished in archive.parent.glob(f".{RESULTS}*"):
         unfinished.unlink(missing_ok=True)
-    new = archive.with_name(f".{RESULTS}-{secrets.token_hex(4)}")
+    new = archive.with_name(f".{RESULTS}-new")
     try:
         if executor.inspect(allocation.execution_id).state is State.GONE:
             return True
@@ -90,8 +88,7 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
         left, lacking = Left(left_out=(f"they could not be stored: {fault}",)), paths
     lacking = lacking if ran else []
     allocation.held_bytes = size_of(allocation, executor) if lacking else 0
-    if not allocation.held().update(held_bytes=allocation.held_bytes):
-        raise Interrupted
+    Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
     # A reader that finds the archive needs its paths from the timeline.
     results_note(allocation, replace(left, left_out=(*left.left_out, *map(still_held, lacking))))
     if left.places:

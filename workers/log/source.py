@@ -13,6 +13,7 @@ from functools import partial
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.instances import earlier_instances, log_holder
+from deployments.allocation.services.recovery import upcoming
 from deployments.ensemble.model import AllocationType
 from deployments.ensemble.secrets import secrets_of
 from deployments.logs.cursor import Cursor
@@ -24,7 +25,6 @@ from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from deployments.secret.rules.masking import shown
 from deployments.secret.services import covers_of
-from workers.runner.attempts import upcoming
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.log import files
 from workers.log.reader import begin, read

@@ -1,1 +1,1 @@
-"""Starts, stops and samples the allocations of this node, and compares them with their rows."""
+"""Makes this node do what its site wants: prepares, starts, stops and collects the instances that are placed on it."""

@@ -11,9 +11,8 @@ from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.machine.rules.quantities import show_bytes
 from node.machine.services.ledger import ledger
 from node.models import Node
-from workers.runner.request import executor_of
-from workers.runner.services import collect
 from workers.executors.base import Cause, ExecutorError
+from workers.runner.request import executor_of
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 
 logger = logging.getLogger(__name__)
@@ -63,4 +62,3 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
 
 def _end_for_disk(allocation: Allocation, detail: str) -> None:
     executor_of(allocation).kill(allocation.execution_id, Cause.DISK_LIMIT, detail)
-    collect(allocation.execution_id)

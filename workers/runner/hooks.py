@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.starting import PRE_STOP, PRE_STOP_LEAST_S, hooks_of
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
@@ -12,13 +11,15 @@ from deployments.secret.services import covers_of
 from deployments.services.timeline import node_notice
 from node.allowance.services import allowed_to
 from workers.executors.base import Executor
+from workers.runner.job import Job
 
 
-def before_stop(allocation: Allocation, executor: Executor, grace_s: float) -> None:
-    """Run the hooks of a claimed allocation that runs, and put a failure on the timeline.
+def before_stop(job: Job, executor: Executor, grace_s: float) -> None:
+    """Run the hooks of an instance that runs, and put a failure on the timeline.
 
     Together they get its grace period, but at least `PRE_STOP_LEAST_S`. The end of its lease cuts them short.
     """
+    allocation = job.allocation
     spec = allocation.workload
     hooks = hooks_of(spec.execution.params, PRE_STOP) if spec.executor == "docker" else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
@@ -29,7 +30,7 @@ def before_stop(allocation: Allocation, executor: Executor, grace_s: float) -> N
     ):
         failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"
     else:
-        allocation.renew(NUMBERS.step_lease_s + within_s + grace_s, progress="runs its pre_stop hooks")
+        job.say("runs its pre_stop hooks")
         failure = executor.before_stop(
             allocation.execution_id,
             hooks,

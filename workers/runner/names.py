@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.lifecycle import renew
 from deployments.allocation.services.names import WITH_NAMES, changing, hands_over, layout_on
 from deployments.models import Allocation
 from node.selectors import local_ids
-from workers.runner.request import executor_of
 from workers.executors.base import ExecutorError
 from workers.executors.docker.network import locked
 from workers.executors.registry import executors
 from workers.firewall.orders import guard
+from workers.runner.job import Job
+from workers.runner.request import executor_of
 from workers.subnet import joining
 
 logger = logging.getLogger(__name__)
@@ -29,6 +30,11 @@ logger = logging.getLogger(__name__)
 
 def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
     """Arrange the names of a deployment. The instances `ready` are about to count as up. Raise ExecutorError."""
+    _arrange_here(deployment_id, ready)
+    joining.follow(deployment_id)
+
+
+def _arrange_here(deployment_id: str, ready: Collection[str] = ()) -> None:
     node_id, did = local_ids()
     if executor := executors(did).get(changing(deployment_id, node_id) or ""):
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
@@ -37,44 +43,50 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
             if layout.fronts:  # a front may be the first in a new network
                 guard(executor, deployment_id)
             executor.arrange(deployment_id, layout)
-    joining.follow(deployment_id)
 
 
-def arranged(deployment_id: str) -> None:
-    """Do the same, and leave a fault to the next comparison."""
+@contextmanager
+def _or_later(deployment_id: str) -> Iterator[None]:
     try:
-        arrange(deployment_id)
+        yield
     except ExecutorError as error:
         logger.warning("arranging the names of %s: %s; trying again later", deployment_id, error.detail)
 
 
+def arranged(deployment_id: str) -> None:
+    """Do the same, and leave a fault to the next comparison."""
+    with _or_later(deployment_id):
+        arrange(deployment_id)
+
+
 def follow(allocation: Allocation) -> None:
     """Arrange the names after the start or the end of an instance. A launch without fronts or ports changes none."""
-    launched = allocation.deployment.running_at is not None
-    if allocation.executor in WITH_NAMES and (launched or allocation.ports or allocation.workload.fronted):
-        arranged(allocation.deployment_id)
-    elif allocation.executor in WITH_NAMES:
-        joining.follow(allocation.deployment_id)
+    deployment = allocation.deployment
+    if allocation.executor not in WITH_NAMES:
+        return
+    with _or_later(deployment.pk):
+        if deployment.running_at is not None or allocation.ports or allocation.workload.fronted:
+            _arrange_here(deployment.pk)
+        if deployment.has_subnet:
+            joining.follow(deployment.pk)
 
 
-def hand_over(allocation: Allocation) -> bool:
-    """Lead new connections past a claimed instance that is about to stop, and let it finish the open ones.
+def hand_over(job: Job) -> bool:
+    """Lead new connections past an instance that is about to stop, and let it finish the open ones.
 
     Return False if no other instance goes on with its work.
     """
+    allocation, begun = job.allocation, time.monotonic()
     if not hands_over(allocation):
         return False
-    last = time.monotonic()
 
-    def alive() -> None:
-        nonlocal last
-        if time.monotonic() - last > 1:
-            last = time.monotonic()
-            renew(allocation, "finishing its connections")
+    def waiting() -> None:
+        job.say("finishing its connections" if time.monotonic() - begun > 1 else "")
 
     follow(allocation)
     try:
-        executor_of(allocation).drain(allocation.execution_id, NUMBERS.allocation_drain_s, alive)
+        executor_of(allocation).drain(allocation.execution_id, NUMBERS.allocation_drain_s, waiting)
     except ExecutorError as error:
         logger.warning("draining %s: %s; it is stopped all the same", allocation.pk, error.detail)
+    job.progress = ""
     return True

@@ -11,43 +11,41 @@ from deployments.allocation.rules import readiness
 from deployments.allocation.services.uptime import allocations_up, not_up, settling
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from node.selectors import local_ids
-from workers.runner.names import arrange
-from workers.runner.services import advance, collect
 from workers.executors.base import Executor, ExecutorError, State
 from workers.executors.registry import executors
+from workers.runner.job import Job
+from workers.runner.names import arrange
 
 
-def settle(deployment_id: str) -> bool:
-    """Note which of the deployment's instances on this node are up. Return True if one waits for a port."""
-    (node_id, did), now = local_ids(), timezone.now()
-    ready, waits = [], False
-    for row in settling(node_id, now).filter(deployment=deployment_id).defer("spec"):
+def settle(job: Job) -> None:
+    """Note which instances of the job's deployment are up on this node. It writes their rows, and has no report."""
+    deployment, node, now = job.allocation.deployment, job.allocation.node, timezone.now()
+    ready, opening, stuck = [], False, False
+    for row in settling(node.pk, now).filter(deployment=deployment).defer("spec"):
         try:
-            executor = executors(did).get(row.executor)
+            executor = executors(node.identity.did).get(row.executor)
             if executor is None or executor.inspect(row.execution_id).state is not State.RUNNING:
-                collect(row.execution_id)
+                job.ended.append(row.execution_id)
             elif port := _awaited(row, executor, now):
                 not_up(row, f"waits until it opens {port}")
-                waits = True
+                opening = True
             else:
                 ready.append(row)
         except ExecutorError:
-            continue  # the sweep comes back when the engine answers
-    if not ready:
-        return waits
+            stuck = True
     # A container is without a network for a moment when it gets its names. Nobody sends it requests before it is up.
     try:
-        arrange(deployment_id, ready=[row.pk for row in ready])
+        if ready:
+            arrange(deployment.pk, ready=[row.pk for row in ready])
     except ExecutorError as error:
         for row in (row for row in ready if not row.current):
             not_up(row, f"waits for its names: {error.detail}")
-        ready = [row for row in ready if row.current]
-    # A deployment that runs without trouble has no further step.
-    well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="", update=None)
-    if allocations_up(deployment_id, node_id, now, [row.execution_id for row in ready]) and not well.exists():
-        advance(deployment_id)
-    return waits
+        ready, stuck = [row for row in ready if row.current], True
+    if ready and allocations_up(deployment.pk, node.pk, now, [row.execution_id for row in ready]):
+        # A deployment that runs without trouble has no further step.
+        well = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
+        job.has_news = not well.exists()
+    job.pause_s = NUMBERS.sweep_idle_s if stuck and not opening else NUMBERS.allocation_port_look_s
 
 
 def _awaited(row: Allocation, executor: Executor, now: datetime) -> str:

@@ -9,36 +9,37 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import datetime
 
 from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.kept import containers_kept, kept_of
-from deployments.allocation.services.lifecycle import drop_leases, unfinished_on, with_all
+from deployments.allocation.services.lifecycle import with_all
 from deployments.allocation.services.names import deployments_changing
-from deployments.allocation.services.uptime import deployments_settling
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.notice import notices_give
 from deployments.nodes.services.reconciliation import leftovers_mend
+from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
+from deployments.tracing import following
+from node.logger.rules.context import bind
 from node.models import Node
 from node.selectors import onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
-from workers.runner.kept import kept_compare
-from workers.runner.names import arranged
-from workers.runner.readiness import settle
-from workers.runner.services import REMOVING, advance, allocation_start, allocation_stop, collect
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
 from workers.files.held import held_expire
 from workers.log.storage import keep_logs
+from workers.runner.kept import kept_compare
+from workers.runner.names import arranged
+from workers.runner.sync import Runner
 
 logger = logging.getLogger(__name__)
 
@@ -52,32 +53,20 @@ def guarded(what: str, subject: str) -> Iterator[None]:
         logger.exception("%s %s", what, subject)
 
 
-def take_up(
-    node: Node,
-    *,
-    start: Callable[[str], None] = allocation_start,
-    stop: Callable[[str], None] = allocation_stop,
-) -> None:
-    """Advance every deployment that can proceed, then start and stop the allocations that wait for this node.
+def take_up(node: Node, runner: Runner) -> None:
+    """Advance every deployment that can proceed, and let the runner try again what waits.
 
-    This order prevents the start of an allocation that has passed its deadline or must stop.
+    The engine comes first, which prevents the start of an instance that has passed its deadline or must stop.
     """
     with guarded("freeing the claims of ended workers on", node.name):
         if a_worker_has_ended():
-            drop_leases(node.pk)
+            part_claims_drop()
     with guarded("stopping overdue deployments on", node.name):
         overdue_stop(node, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):
         _end_overdue(node)
     waiting = under_way(node, timezone.now())
-    for deployment_id in waiting:
-        if deployment_id in list(REMOVING.values()):
-            continue  # the removal advances it afterwards: an ended deployment leaves nothing on the machine
-        with guarded("advancing", deployment_id):
-            advance(deployment_id)
-    for deployment_id in deployments_settling(timezone.now(), node.pk):
-        with guarded("checking whether it is up:", deployment_id):
-            settle(deployment_id)
+    runner.advance(waiting)
     with guarded("using the free resources of", node.name):
         if waiting:  # the steps above may have taken long
             node.refresh_from_db(
@@ -85,11 +74,10 @@ def take_up(
             )
         resources_freed(node)
     with guarded("giving back to its owners", node.name):
-        for deployment_id in notices_give(node, timezone.now()):
-            advance(deployment_id)
-    for allocation_id, stopping in unfinished_on(node.pk):
-        with guarded("starting or stopping", allocation_id):
-            (stop if stopping else start)(allocation_id)
+        runner.advance(notices_give(node, timezone.now()))
+    runner.retry()
+    if runner.has_work():
+        runner.wake()
 
 
 def _end_overdue(node: Node) -> None:
@@ -103,7 +91,7 @@ def end_idle(node: Node) -> None:
 
 
 def _end(node: Node, found: Iterable[tuple[str, str, str]], cause: Cause) -> None:
-    """Kill attempts: executor, execution id and reason. `collect` notes their ends like any other."""
+    """Kill attempts: executor, execution id and reason. The runner collects them like any other."""
     having = executors(node.identity.did)
     for name, execution_id, why in found:
         if name in having:
@@ -111,7 +99,7 @@ def _end(node: Node, found: Iterable[tuple[str, str, str]], cause: Cause) -> Non
                 having[name].kill(execution_id, cause, why)
 
 
-def compare(node: Node) -> None:
+def compare(node: Node, runner: Runner) -> None:
     """Compare the node's rows with its executions, its ledger and its ports, both ways."""
     with guarded("repairing the ledger of", node.name):
         for text in leftovers_mend(node, timezone.now()):
@@ -121,7 +109,7 @@ def compare(node: Node) -> None:
     for name, executor in executors(node.identity.did).items():
         try:
             listed_at, listed = timezone.now(), executor.executions(node.identity.did)
-            _collect_ended(node, name, listed)
+            _note_ends(node, runner, name, listed)
             _remove_orphans(executor, node, listed, listed_at)
             _remove_shared(executor, node)
         except ExecutorError as error:
@@ -152,12 +140,12 @@ def unwanted_remove(node: Node) -> None:
             logger.warning("listing the executions of %s: %s", name, error.detail)
 
 
-def _collect_ended(node: Node, name: str, listed: Iterable[Execution]) -> None:
+def _note_ends(node: Node, runner: Runner, name: str, listed: Iterable[Execution]) -> None:
     alive = {execution.execution_id for execution in listed if execution.state != State.EXITED}
     running = Allocation.objects.filter(node=node, executor=name, status=Allocation.Status.RUNNING)
-    for execution_id in sorted(set(running.values_list("execution_id", flat=True)) - alive):
-        with guarded("collecting", execution_id):
-            collect(execution_id)
+    if ended := set(running.values_list("execution_id", flat=True)) - alive:
+        runner.note_ends(ended)
+        runner.wake()
 
 
 def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution], listed_at: datetime) -> None:
@@ -196,9 +184,23 @@ def _remove_shared(executor: Executor, node: Node) -> None:
     for deployment_id in executor.deployments(node.identity.did):
         if not Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
             try:
-                executor.remove_deployment(deployment_id, kept_of(deployment_id))
+                executor.remove_deployment(deployment_id, kept_of([deployment_id])[deployment_id])
             except ExecutorError as error:
                 if error.cause is Cause.ENGINE_UNREACHABLE:
                     raise
                 # Go on with the others: an engine has room for only about thirty networks.
                 logger.warning("removing the network of deployment %s: %s", deployment_id, error.detail)
+
+
+def clean_up(node_did: str, deployment_ids: Collection[str]) -> None:
+    """Remove what the allocations of ended deployments shared on this node. The comparison mends what fails."""
+    instances = Allocation.objects.filter(deployment__in=deployment_ids).order_by()
+    used = set(instances.values_list("deployment", "executor"))
+    again = Deployment.objects.filter(pk__in=deployment_ids, status__in=states.UNFINISHED).order_by()
+    kept = kept_of(deployment_ids)
+    for key in set(deployment_ids).difference(again.values_list("pk", flat=True)):
+        having = executors(node_did)
+        # A deployment that is deleted already has no rows that tell.
+        for name in [name for name in having if (key, name) in used] or having:
+            with bind(deployment=key), following("clean_up", key), suppress(ExecutorError):
+                having[name].remove_deployment(key, kept[key])

@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from pathlib import Path
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.names import chosen_beside, naming_of
-from deployments.allocation.services.lifecycle import (
-    must_stop,
-    renew,
-)
 from deployments.ensemble.document import volume_document
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.starting import PRE_START
@@ -30,7 +24,6 @@ from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
 from node.firewall.declining import WITH_NETWORK
 from node.firewall.rules.egress import Egress, Reach
-from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
     ExecutionRequest,
@@ -40,11 +33,10 @@ from workers.executors.base import (
 from workers.executors.registry import executors
 from workers.firewall.watch import demand_proof
 from workers.image.cleaning import full_for
+from workers.runner.job import Job
 from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import most_of
 from workers.volume.people import as_person
-
-PROGRESS_EVERY_S = 0.5
 
 
 def work_dir(allocation: Allocation) -> Path:
@@ -63,8 +55,9 @@ def executor_of(allocation: Allocation) -> Executor:
     return found
 
 
-def request_of(allocation: Allocation, *, make_folders: bool = True) -> ExecutionRequest:
+def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
     """Return the request that tells the executor how to start the allocation, and make the folders of its volumes."""
+    allocation = job.allocation
     spec = allocation.workload
     granted = allocation.resources
     most = most_of(allocation)
@@ -72,25 +65,6 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     allowances = allowed_to(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec, allowances)
     joined = _joined(allocation, spec)
-    last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
-
-    def progress(text: str) -> None:
-        nonlocal last
-        now = time.monotonic()
-        if now - last >= PROGRESS_EVERY_S:
-            last = now
-            renew(allocation, text)
-
-    def cancelled() -> bool:
-        nonlocal last
-        leave_if_stopping()
-        now = time.monotonic()
-        if now - last >= NUMBERS.step_lease_s / 3:
-            # This question also proves that the start is alive: a provision script may be silent for minutes.
-            last = now
-            renew(allocation)
-        return must_stop(allocation.pk)
-
     mounted = mounts(
         [volume_document(item) for item in spec.volumes if not item.unnamed],
         home=settings.DMS_HOME.root,
@@ -141,8 +115,8 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         of_other_site=bool(allocation.deployment.site),
         for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
         too_large=partial(full_for, allocation.node, allocation.owner_id),
-        progress=progress,
-        cancelled=cancelled,
+        progress=job.say,
+        cancelled=job.cancelled,
     )
 
 

@@ -8,7 +8,6 @@ of such a job when the time to stop is over, because the orchestrator then start
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Final
@@ -18,6 +17,7 @@ from django.db.models import Exists, OuterRef
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
 from deployments.models import Allocation, Job
 from deployments.remote.services.jobs import jobs_due, lease_end, leased_in, must_end_at
@@ -26,11 +26,11 @@ from deployments.rules.states import UNWANTED
 from node.models import Node
 from node.wake import unsent
 from node.workers.rules import on_worker_node
-from workers.runner import services as run
-from workers.runner.reconciliation import guarded
 from workers.executors.base import Cause
 from workers.executors.registry import executors
 from workers.remote.reports import reports_send
+from workers.runner.reconciliation import guarded
+from workers.runner.sync import Runner
 
 LOOK_S: Final = 1.0
 # A report is late when this part of the lease has passed without an answer.
@@ -41,8 +41,8 @@ KILLED: Final = "killed, because the lease of its job was over"
 class Leases:
     """The leases of the site's jobs, as one node keeps them."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, node: Node, runner: Runner) -> None:
+        self._node, self._runner = node, runner
         # When each job whose lease is over must have ended. A late answer of its orchestrator does not move that.
         self._ends: dict[str, datetime] = {}
 
@@ -88,9 +88,10 @@ class Leases:
         leased = [job for job in jobs if job.lease_s]
         moments = [lease_end(job) + sweep for job in leased]
         if any(at < timezone.now() for at in moments):
+            # They do not wait for a batch of others.
             for pk in jobs_left_alone(timezone.now() - sweep):
                 with guarded("advancing", pk):
-                    run.advance(pk)
+                    deployment_advance(pk)
         return moments + [must_end_at(job) for job in leased]
 
     def _renew(self, jobs: Collection[Job], *, timeout_s: float) -> None:
@@ -106,7 +107,7 @@ class Leases:
             reports_send([pk for pk in jobs_due(now) if pk in late], timeout_s=timeout_s)
 
     def _end(self, jobs: Collection[str]) -> None:
-        """Kill the leased instances of these jobs on this node. Then store the ends, while no other lease waits."""
+        """Kill the leased instances of these jobs on this node. The runner then stores their ends."""
         rows = Allocation.objects.filter(
             deployment__in=jobs, node=self._node, leased=True, desired__in=UNWANTED
         )
@@ -116,16 +117,8 @@ class Leases:
             if row.status == Allocation.Status.RUNNING:
                 with guarded("killing", row.execution_id):
                     having[row.executor].kill(row.execution_id, Cause.KILLED, KILLED)
-        until = time.monotonic() + LOOK_S
-        # To copy results may take minutes, so that stays with the tasks.
-        for row in (row for row in left if not row.workload.results):
-            if time.monotonic() < until:
-                with guarded("stopping", row.pk):
-                    run.allocation_stop(row.pk)
-        for pk in jobs:
-            if time.monotonic() < until:
-                with guarded("advancing", pk):
-                    run.advance(pk)
+        if left:
+            self._runner.wake_without_broker()
 
 
 def _until(moments: Collection[datetime], most_s: float) -> float:

@@ -13,29 +13,31 @@ from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import did_of
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import drop_leases
+from deployments.remote.services.conversation import part_claims_drop
 from node.machine.services.hardware import WORKER_STARTED, node_event
 from node.models import Node
 from node.wake import node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
-from workers.runner import reconciliation
 from workers.executors.base import Executor
 from workers.executors.registry import executors
 from workers.health.runner import ALARM, Runner
+from workers.runner import reconciliation
+from workers.runner.sync import runner_of
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE, now_s
 from workers.runtime.key_agent import KeyHolder
 from workers.runtime.leases import Leases
 from workers.runtime.threads import in_thread
-from workers.tasks.execute import collect, take_over
+from workers.tasks.execute import take_over
 
 logger = logging.getLogger(__name__)
 
 
 def _watch(executor: Executor, node: Node) -> None:
     def ended(execution_id: str) -> None:
-        send(collect.name, execution_id, queue=node_queue(node.pk))
+        runner_of(node.pk).note_ends([execution_id])
+        runner_of(node.pk).wake()
 
     while not STOPPING.is_set():
         try:
@@ -107,7 +109,7 @@ def forget_claims(node: Node) -> bool:
 
     Return False if this worker must stop.
     """
-    drop_leases(node.pk)
+    part_claims_drop()
     _hold_keys()
     goes_on = heartbeat.beat_once(node, starting=True)
     close_old_connections()
@@ -117,7 +119,7 @@ def forget_claims(node: Node) -> bool:
 def begin(node: Node) -> None:
     """Start the node's threads, and send the task that adopts the executions."""
     in_thread("heartbeat", partial(heartbeat.beat, node, STOPPING))
-    in_thread("leases", partial(Leases(node).run, STOPPING))
+    in_thread("leases", partial(Leases(node, runner_of(node.pk)).run, STOPPING))
     if on_worker_node():
         in_thread("fence", partial(FENCE.run, STOPPING))
     in_thread("health", partial(_check_health, node))

@@ -163,8 +163,6 @@ class Pool:
 
 
 POOL: Final = Pool(NUMBERS.worker_threads)
-STARTS: Final = Lane("starts", NUMBERS.starts_at_once)
-ENDS: Final = Lane("ends", NUMBERS.ends_at_once, urgent=True)
 # Steps of deployments wait only for the database, so more at once would not be faster.
 STEPS: Final = Lane("steps", NUMBERS.steps_at_once, urgent=True)
 # For short messages to other sites, each of which may be silent.

@@ -69,8 +69,7 @@ def quit_gently(**_: Any) -> None:
 def _end_now() -> None:
     """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
     # Imported here, because Celery loads the class of its tasks before Django has its models.
-    from deployments.allocation.services.lifecycle import drop_leases
-    from node.selectors import local_ids
+    from deployments.remote.services.conversation import part_claims_drop
     from node.workers.claims import resign
 
     try:
@@ -81,6 +80,6 @@ def _end_now() -> None:
             "the worker ends now: some of its work did not leave within %g s", NUMBERS.worker_stop_s
         )
         resign()
-        drop_leases(local_ids()[0])
+        part_claims_drop()
     finally:
         os._exit(0)

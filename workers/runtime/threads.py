@@ -9,11 +9,20 @@ import contextvars
 import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
-from django.db import connections
+from django.conf import settings
+from django.db import close_old_connections, connections
+
+from capabilities.rules.numbers import NUMBERS
 
 logger = logging.getLogger(__name__)
 Work = Callable[[], object]
+Spawn = Callable[[Work], None]
+# The runner's step limits how many are in use. A thread stays, because a connection to SQLite is slow to open.
+_POOL = ThreadPoolExecutor(
+    NUMBERS.starts_at_once + NUMBERS.ends_at_once + 2 * NUMBERS.steps_at_once, thread_name_prefix="runner"
+)
 
 
 def in_thread(name: str, work: Work) -> None:
@@ -28,3 +37,19 @@ def in_thread(name: str, work: Work) -> None:
             connections.close_all()
 
     threading.Thread(target=contextvars.copy_context().run, args=(run,), name=name, daemon=True).start()
+
+
+def in_pool(work: Work) -> None:
+    """Do a piece of the runner's work in one of its threads, which treat their connections as those of Celery do."""
+
+    def run() -> None:
+        try:
+            close_old_connections()
+            work()
+        except Exception:
+            logger.exception("in a thread of the runner")
+        finally:
+            if settings.CELERY_DB_REUSE_MAX is None:
+                connections.close_all()
+
+    _POOL.submit(contextvars.Context().run, run)

@@ -27,8 +27,8 @@ from node.alarm import services as alarms
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
 from node.site.selectors import site_address
-from workers.runner.reconciliation import guarded
 from workers.probes.certificates import validity_at, validity_in
+from workers.runner.reconciliation import guarded
 from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)

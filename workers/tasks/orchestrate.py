@@ -9,7 +9,6 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.array.feeding import array_feed
-from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import freed_elsewhere, resources_freed
 from deployments.hook.applying import hook_apply, hooks_due
 from deployments.hook.calls import APPLY
@@ -21,6 +20,7 @@ from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK
 from workers.remote.results import awaited
+from workers.runner.sync import local_runner
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, STEPS, Lane, holder_in, send_once
 
@@ -28,10 +28,9 @@ HOOKS = Lane("hooks", NUMBERS.git_fetches_at_once)
 
 
 @shared_task
-@STEPS()
-def advance(deployment_id: str) -> None:
-    """Advance the deployment as far as possible."""
-    deployment_advance(deployment_id)
+def advance(*deployment_ids: str) -> None:
+    """Advance deployments as far as possible, together with others that are due."""
+    local_runner().advance(deployment_ids)
 
 
 @shared_task

@@ -29,10 +29,10 @@ from node.peers.services.sending import ask, of_peer
 from node.volume.people import PEOPLE_SINCE
 from node.wake import NETWORK
 from node.workers.stopping import Interrupted
-from workers.runner.reconciliation import guarded
 from workers.remote.bids import bids_ask
 from workers.remote.reports import report_send
 from workers.remote.volumes import deleted_there, to_delete
+from workers.runner.reconciliation import guarded
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Lane, holder_in, send_once
 

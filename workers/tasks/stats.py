@@ -7,9 +7,9 @@ from functools import cache
 from celery import shared_task
 
 from node.selectors import local_node
+from workers.executors.services import ExternalContainerWatch
 from workers.runner.reconciliation import end_idle
 from workers.runner.samples import Sampler
-from workers.executors.services import ExternalContainerWatch
 from workers.runtime.alone import alone
 
 

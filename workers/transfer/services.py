@@ -20,12 +20,12 @@ from deployments.transfer import progress
 from deployments.transfer.services import transfer_end, transfer_set
 from node.models import Volume
 from node.workers.stopping import leave_if_stopping
-from workers.runner.terminals import AllocationTerminals
 from workers.backup.volumes.owners import as_noted
 from workers.backup.volumes.restoring import fetched_for, file_restore
 from workers.browse.tree import Fault
 from workers.executors.base import ExecutorError
 from workers.remote.volumes import kept_there, opened_there
+from workers.runner.terminals import AllocationTerminals
 from workers.transfer.ends import LOOK_S, End, Ends
 from workers.transfer.known import Known
 from workers.transfer.passes import Pass, Tally, compared

@@ -131,7 +131,7 @@ class Sizes:
 
     def end(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
-        for row in _charged(allocation.node, [allocation.pk]):
+        for row in _charged(allocation.node, [allocation.pk]) if allocation.workload.volumes else ():
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 # The next allocation that mounts the volume must not be charged for this growth.
                 Volume.objects.filter(pk=row.pk).update(measured_at=None)
@@ -163,6 +163,14 @@ class Sizes:
 
 
 SIZES = Sizes()
+
+
+def may_meet_volumes(allocation: Allocation) -> bool:
+    """Say whether an allocation names volumes, or a deployment of its name has left unnamed ones on its node."""
+    left = Volume.objects.filter(
+        node=allocation.node_id, owner=allocation.owner_id, deployment_name=allocation.deployment.name
+    )
+    return bool(allocation.workload.volumes) or left.exists()
 
 
 def volume_awaited(allocation: Allocation) -> str:

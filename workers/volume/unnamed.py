@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
@@ -53,18 +52,11 @@ class UnnamedVolumes:
 def volumes_rescued(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
     """Copy what an attempt has in volumes of its engine into unnamed ones. False while the engine does not answer.
 
-    `alive` extends the claim on the end of the attempt.
+    `alive` is called meanwhile, with the progress.
     """
     if allocation.status != Allocation.Status.RUNNING:
         return True
-    last = time.monotonic()
-
-    def goes_on() -> None:
-        nonlocal last
-        if time.monotonic() - last > NUMBERS.step_lease_s / 3:
-            last = time.monotonic()
-            alive("copying its volumes")
-
+    goes_on = partial(alive, "copying its volumes")
     try:
         executor.rescue_volumes(allocation.execution_id, UnnamedVolumes(allocation, inherit=False), goes_on)
     except NotRescued as fault:

@@ -14,14 +14,13 @@ from django.utils import timezone
 from deployments.allocation.rules import health
 from deployments.allocation.services.names import arrange_soon
 from deployments.allocation.services.recovery import group_goes_on
-from deployments.allocation.services.uptime import SETTLE
+from deployments.allocation.services.waking import wake_nodes
 from deployments.ensemble.model import KEEP, STARTED, HealthcheckSpec
 from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
-from node.wake import node_queue, wake
 
 FIELDS = (
     "pk",
@@ -120,7 +119,7 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
             )
         allocation = Allocation.objects.defer("spec").get(pk=row.allocation_id)
         if state == HealthState.HEALTHY and allocation.up_at is None:
-            wake(SETTLE, row.deployment_id, queue=node_queue(allocation.node_id))
+            wake_nodes([(allocation.node_id, row.deployment_id)])
         elif state != before:
             arrange_soon(row.deployment_id, allocation.node_id)
         if state != before:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import timedelta
 
 from django.db.models import Q, QuerySet
@@ -47,11 +48,16 @@ def held() -> QuerySet[Allocation]:
     return Allocation.objects.filter(HELD)
 
 
-def kept_of(deployment_id: str) -> list[str]:
-    """Return the ids of a deployment's allocations whose containers stay."""
-    if not Allocation.objects.filter(ASKED | HELD, deployment=deployment_id).exists():
-        return []  # most deployments need no look at other sites
-    return list(containers_kept().filter(deployment=deployment_id).values_list("pk", flat=True))
+def kept_of(deployment_ids: Collection[str]) -> dict[str, list[str]]:
+    """Return for each deployment the ids of its allocations whose containers stay."""
+    kept: dict[str, list[str]] = {key: [] for key in deployment_ids}
+    # Most deployments need no look at other sites.
+    if Allocation.objects.filter(ASKED | HELD, deployment__in=deployment_ids).exists():
+        for deployment_id, key in (
+            containers_kept().filter(deployment__in=kept).values_list("deployment", "pk")
+        ):
+            kept[deployment_id].append(key)
+    return kept
 
 
 def _welcome() -> Q:

@@ -5,7 +5,7 @@ The wanted version has the conditions, because a new version changes them withou
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Iterable
 from typing import Final
 
 from django.db.models import F, Q, QuerySet
@@ -16,7 +16,6 @@ from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired, HealthState
 from deployments.version.selectors import ensemble_in, readable
 
-_ENDING: Final = Q(desired=Desired.STOP, status=Status.RUNNING)
 # Another site does not report whether an attempt is a restart.
 _COMING_ELSEWHERE: Final = (
     ~Q(node__site="")
@@ -25,20 +24,17 @@ _COMING_ELSEWHERE: Final = (
 )
 
 
-def unmet(condition: str, now: datetime) -> Q:
-    """Return the filter for rows that hold back the restart of an allocation which waits for them.
-
-    A worker that has claimed a running allocation is about to note its end.
-    """
-    unready = Q(lease_until__gt=now)
+def unmet(condition: str) -> Q:
+    """Return the filter for rows that hold back the restart of an allocation which waits for them."""
+    unmet = RESTARTING & Q(status=Status.PENDING)
     if condition != STARTED:
-        unready |= Q(health=HealthState.STARTING)
+        unmet |= Q(status=Status.RUNNING, health=HealthState.STARTING)
     if condition not in (STARTED, HEALTHY):
-        unready |= Q(awaited_to_end=True)
-    return (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
+        unmet |= Q(status=Status.RUNNING, awaited_to_end=True)
+    return unmet
 
 
-def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]:
+def conditions_met(rows: QuerySet[Allocation]) -> dict[str, bool]:
     """Return, for each of the rows that waits for a restart and has `wait_for`, whether its conditions hold."""
     found = {}
     waiting = rows.filter(RESTARTING, status=Status.PENDING).order_by()
@@ -51,34 +47,25 @@ def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]
         holding = Q()
         for condition in (STARTED, HEALTHY, COMPLETED, ""):
             names = [other for other in spec.depends_on if spec.wait_for.get(other, "") == condition]
-            holding |= Q(name__in=names) & (unmet(condition, now) | _COMING_ELSEWHERE)
+            holding |= Q(name__in=names) & (unmet(condition) | _COMING_ELSEWHERE)
         found[key] = not Allocation.objects.filter(holding, deployment=deployment).exists()
     return found
 
 
-def stops_later(allocation_id: str) -> bool:
-    """Say whether an allocation has to run on, because one on its node that waits for it is still stopping.
+def stopping_later(rows: Iterable[Allocation]) -> set[str]:
+    """Return those of a node's instances that have to run on, because one that waits for them is still stopping.
 
     One with a lease waits for nothing: it has to be gone before its orchestrator starts it elsewhere.
     """
-    row = Allocation.objects.filter(_ENDING, pk=allocation_id, leased=False).order_by()
-    for name, node, deployment, version in row.values_list(
-        "name", "node", "deployment_id", "deployment__version_id"
-    ):
-        if (ensemble := readable(version)) and (above := _waiting_for(ensemble, name)):
-            return Allocation.objects.filter(
-                _ENDING, deployment=deployment, node=node, name__in=above
-            ).exists()
-    return False
-
-
-def stopping_after(allocation: Allocation) -> QuerySet[Allocation]:
-    """Return the allocations whose stop may have waited for the end of this one."""
-    ensemble = readable(allocation.deployment.version_id)
-    spec = ensemble.allocations.get(allocation.name) if ensemble else None
-    if spec is None or not spec.wait_for:
-        return Allocation.objects.none()
-    return Allocation.objects.filter(_ENDING, deployment=allocation.deployment_id, node=allocation.node_id)
+    ending = [row for row in rows if row.desired == Desired.STOP and row.status == Status.RUNNING]
+    names = {(row.deployment_id, row.name) for row in ending}
+    return {
+        row.pk
+        for row in ending
+        if not row.leased
+        and (ensemble := readable(row.deployment.version_id))
+        and any((row.deployment_id, name) in names for name in _waiting_for(ensemble, row.name))
+    }
 
 
 def _waiting_for(ensemble: Ensemble, name: str) -> set[str]:

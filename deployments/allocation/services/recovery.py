@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from copy import copy
 from datetime import datetime, timedelta
 
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
@@ -11,6 +12,7 @@ from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 from deployments.allocation.rules import recovery
 from deployments.allocation.services.order import conditions_met, unmet
 from deployments.allocation.services.uptime import ended_early
+from deployments.allocation.services.waking import wake_nodes
 from deployments.ensemble.model import Ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
@@ -20,11 +22,7 @@ from deployments.rules.states import Desired
 from deployments.services.stop import fail_ask
 from deployments.services.timeline import record
 from deployments.version.selectors import ensemble_in
-from node.wake import node_queue, wake
 
-START = "workers.tasks.execute.start"
-STOP = "workers.tasks.execute.stop"
-WAKE_AFTER_S = 0.05
 Status = Allocation.Status
 
 
@@ -49,63 +47,41 @@ def attempts_open(allocations: Iterable[Allocation], why: str = "", scope: int |
     AllocationAttempt.objects.bulk_create(rows)
 
 
-def attempt_started(allocation: Allocation, at: datetime) -> None:
-    """Store when the attempt began to run."""
-    _open(allocation).update(started_at=at)
+def upcoming(allocation: Allocation) -> Allocation:
+    """Return a copy of an allocation as it will be in its next attempt, which has no row until its start."""
+    attempt = copy(allocation)
+    attempt.attempt += 1
+    attempt.execution_id = execution_id(attempt)
+    return attempt
 
 
-def attempt_ended(
-    allocation: Allocation, *, cause: str, detail: str, exit_code: int | None, at: datetime
-) -> None:
-    """Store the end of the attempt with its cause."""
-    _open(allocation).update(ended_at=at, cause=cause, detail=detail, exit_code=exit_code)
+def in_turn(rows: QuerySet[Allocation]) -> Q:
+    """Return the condition for those of the restarting rows that need not wait for others of their deployment.
 
-
-def _open(allocation: Allocation) -> QuerySet[AllocationAttempt]:
-    return AllocationAttempt.objects.filter(
-        allocation_id=allocation.pk, number=allocation.attempt, ended_at=None
-    )
-
-
-def due(rows: QuerySet[Allocation], now: datetime) -> Q:
-    """Return the condition for those of the rows that a worker may prepare, start or stop now.
-
-    A start is due when its pause is over. A group that restarts is stopped from its last level to its first, and none
-    of it starts before all of it has stopped. Then each level waits for the one before, as at the first start: until
-    that is healthy if it has a check, or until it has completed if its dependents wait for its end. An allocation with
-    `wait_for` waits for its conditions in the place of the level before.
+    A group that restarts is stopped from its last level to its first, and none of it starts before all of it has
+    stopped. Then each level waits for the one before, as at the first start: until that is healthy if it has a check,
+    or until it has completed if its dependents wait for its end. An allocation with `wait_for` waits for its conditions
+    in the place of the level before.
     """
     others = Allocation.objects.filter(deployment_id=OuterRef("deployment_id"))
     stopping = others.filter(RESTARTING, STOPPING).exclude(status__in=states.ALLOCATION_TERMINAL)
-    turn = Q(~Exists(others.filter(unmet("", now), level__lt=OuterRef("level"))))
-    if met := conditions_met(rows, now):
+    turn = Q(~Exists(others.filter(unmet(""), level__lt=OuterRef("level"))))
+    if met := conditions_met(rows):
         turn = (turn & ~Q(pk__in=list(met))) | Q(pk__in=[key for key, holds in met.items() if holds])
-    start = _start_is_due(now) & Q(~Exists(stopping)) & turn
-    stop = STOPPING & Q(~Exists(stopping.filter(level__gt=OuterRef("level"))))
-    return due_alone(now) | start | stop
+    start = Q(~Exists(stopping)) & turn
+    return start | (STOPPING & Q(~Exists(stopping.filter(level__gt=OuterRef("level")))))
 
 
-def noted_as_running_before(allocation: Allocation) -> list[str]:
-    """Return the executions on the same node that start before this allocation, and run as far as is known."""
+def noted_as_running_before(allocation: Allocation) -> list[tuple[str, str]]:
+    """Return executor and execution of what starts before an allocation on its node, and runs as far as is known."""
     rows = Allocation.objects.filter(deployment_id=allocation.deployment_id, node_id=allocation.node_id)
     lower = rows.filter(status=Status.RUNNING, level__lt=allocation.level)
-    return list(lower.order_by("level").values_list("execution_id", flat=True))
+    return list(lower.order_by("level").values_list("executor", "execution_id"))
 
 
-def due_alone(now: datetime) -> Q:
-    """Return the same condition for allocations that are not part of a group's restart."""
-    return ~RESTARTING & (_start_is_due(now) | STOPPING)
-
-
-def _start_is_due(now: datetime) -> Q:
-    begun = ~Q(execution_id="") & (Q(restart_at=None) | Q(restart_at__lte=now))
-    return Q(status=Status.PENDING) & (begun | Q(desired=Desired.STANDBY, prepared_at=None))
-
-
-def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, now: datetime) -> bool:
+def recovers(row: Allocation, *, cause: str, failed: bool, detail: str, now: datetime) -> bool:
     """Ask for another attempt if the ensemble's recovery rules allow it. Return False if the end is final."""
-    deployment = Deployment.objects.get(pk=allocation.deployment_id)
-    row = Allocation.objects.get(pk=allocation.pk)
+    deployment = row.deployment
     if deployment.stopping or row.desired != Desired.RUN:
         return False
     if row.desired_attempt > row.attempt:
@@ -164,7 +140,7 @@ def attempt_end_ask(row: Allocation, why: str) -> None:
     Allocation.objects.filter(pk=row.pk).update(
         desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=why[:120]
     )
-    wake(STOP, row.pk, queue=node_queue(row.node_id))
+    wake_nodes([(row.node_id, row.deployment_id)])
 
 
 def next_attempt(row: Allocation) -> int:
@@ -183,7 +159,6 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
         execution_id=row.execution_id,
         desired_why=why[:120],
         restart_at=now + timedelta(seconds=pause_s),
-        lease_until=None,
         ended_at=None,
         exit_code=None,
         health="",
@@ -193,19 +168,13 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
         progress=f"restarting: {why}"[:120],
     )
     attempts_open([row], why, scope)
-    # The worker is woken slightly after the pause, because it reads the clock again. If the message is lost, the sweep
-    # finds the allocation.
-    wake(START, row.pk, queue=node_queue(row.node_id), after_s=pause_s + WAKE_AFTER_S)
+    wake_nodes([(row.node_id, row.deployment_id)])
 
 
 def group_goes_on(deployment_id: str) -> None:
-    """Wake the workers for all allocations that wait for others of their group. `due` decides which may proceed."""
+    """Wake the nodes of the allocations that wait for others of their group. `in_turn` decides which may proceed."""
     waiting = Allocation.objects.filter(RESTARTING, deployment_id=deployment_id, node__site="")
-    stops = waiting.filter(STOPPING, status=Status.RUNNING)
-    starts = waiting.filter(~STOPPING, status=Status.PENDING)
-    for task, rows in ((STOP, stops), (START, starts)):
-        for key, node_id in rows.order_by("level", "pk").values_list("pk", "node_id"):
-            wake(task, key, queue=node_queue(node_id))
+    wake_nodes(waiting.order_by().values_list("node", "deployment"))
 
 
 def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str) -> None:

@@ -23,18 +23,20 @@ from deployments.rules.failures import OF_THE_MACHINE, explain, failed
 from deployments.rules.states import HealthState
 from deployments.services.timeline import announce
 from node.pages.rules.formats import count
-from node.wake import node_queue, wake
 
-SETTLE = "workers.tasks.execute.settle"
-# The worker is woken slightly later than the time that it checks, because it reads the clock again.
-WAKE_AFTER_S = 0.05
 Status = Allocation.Status
 
 
-def settle_soon(deployment_id: str, node_id: UUID, early_ends: int = 0) -> None:
-    """Wake the node's worker when a started allocation may count as up."""
-    after_s = NUMBERS.allocation_up_again_s if early_ends else NUMBERS.allocation_up_s
-    wake(SETTLE, deployment_id, queue=node_queue(node_id), after_s=after_s + WAKE_AFTER_S)
+def up_from(row: Allocation) -> datetime | None:
+    """Return from when a running allocation may count as up; None if it is up, or is not healthy yet."""
+    if (
+        row.up_at is not None
+        or row.started_at is None
+        or row.health not in (HealthState.NONE, HealthState.HEALTHY)
+    ):
+        return None
+    after_s = NUMBERS.allocation_up_again_s if row.early_ends else NUMBERS.allocation_up_s
+    return row.started_at + timedelta(seconds=0 if row.health else after_s)
 
 
 def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
@@ -43,11 +45,6 @@ def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
     again = Q(started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_again_s))
     running = Allocation.objects.filter(node=node_id, status=Status.RUNNING, up_at=None)
     return running.filter(Q(first | again, health=HealthState.NONE) | Q(health=HealthState.HEALTHY))
-
-
-def deployments_settling(now: datetime, node_id: UUID) -> QuerySet[Allocation, str]:
-    """Return the deployments that have such allocations."""
-    return settling(node_id, now).order_by().values_list("deployment_id", flat=True).distinct()
 
 
 def allocations_up(deployment_id: str, node_id: UUID, now: datetime, executions: Collection[str]) -> bool:

@@ -8,8 +8,11 @@ from typing import Any
 from urllib.parse import urlsplit
 from uuid import UUID
 
+from django.utils import timezone
+
 from capabilities.key.custody import node_key
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.snapshot import read_once
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import Terms, bid_sign, refusal_sign
 from deployments.bids.services.locks import lock_s
@@ -60,7 +63,7 @@ class Bidder:
         self._rates, self._contract = rates_of(node), contract
         if contract and (rates := self._rates):
             self._rates = Rates(currency=rates.currency, volume=rates.volume) if rates.volume else None
-        self._load = busy_fraction(node, now)
+        self._load = _load(node)
         self._speed = _speed(node)
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
@@ -155,6 +158,12 @@ def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]
     return found
 
 
+@read_once
+def _load(node: Node) -> float | None:
+    return busy_fraction(node, timezone.now())
+
+
+@read_once
 def _speed(node: Node) -> float | None:
     runs = BenchmarkRun.objects.filter(node=node, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
     figure = (runs.values_list("results", flat=True).first() or {}).get("cpu_single") or {}

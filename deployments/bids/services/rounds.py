@@ -15,6 +15,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.snapshot import read_once
 from deployments.bids.rules.request import LATER_FEATURES, PARTS_SINCE, Requested, contracts_of
 from deployments.bids.rules.signed import answer_read
 from deployments.bids.services.alternatives import alternatives
@@ -162,9 +163,15 @@ def _lock(
             found[asked.name].append(line(reason, subject=asked.name, peer=node.name))
 
 
+@read_once
 def own_nodes() -> list[Node]:
     """Return this site's nodes, the host node first."""
     return list(Node.objects.select_related("identity").order_by("created_at", "pk"))
+
+
+@read_once
+def _peers() -> list[Peer]:
+    return list(Peer.objects.order_by("pk"))
 
 
 def sites_to_ask(
@@ -174,8 +181,7 @@ def sites_to_ask(
 
     `without` names sites to leave out, each with the reason.
     """
-    peers = Peer.objects.order_by("pk")
-    if not peers:
+    if not (peers := _peers()):
         return [], {}
     now_ns = time.time_ns()
     allowed = allowed_at(REQUEST, now_ns)

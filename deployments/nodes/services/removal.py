@@ -9,7 +9,9 @@ from django.db import transaction
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.allocation.services.lifecycle import Ending, allocation_ended, with_all
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.lifecycle import with_all
+from deployments.allocation.services.reports import allocation_ended
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.rules.events import EventKind

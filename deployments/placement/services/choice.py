@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import needed_by_node, price_of
 from deployments.bids.rules.signed import Terms
 from deployments.bids.services.bid_terms import GPU_NODES, PORTS, in_units, port_units
+from deployments.bids.services.rounds import own_nodes
 from deployments.consent.rules import Offered
 from deployments.ensemble.copies import nodes_apart
 from deployments.ensemble.model import EdgeSpec, Ensemble
@@ -298,8 +299,8 @@ def _costed(ensemble: Ensemble, priced: Sequence[Priced], peers: Mapping[str, Pe
 
 def weights_for(chosen: Mapping[str, float]) -> dict[str, float]:
     """Return the weights for this site's placements: the ensemble's, the owner's preferences, the default ones."""
-    of_host = Node.objects.order_by("created_at", "pk").values_list("preferences", flat=True).first()
-    return {**WEIGHTS, **((of_host or {}).get(PREFER) or {}), **chosen}
+    nodes = own_nodes()
+    return {**WEIGHTS, **((nodes[0].preferences.get(PREFER) if nodes else None) or {}), **chosen}
 
 
 def traits_of(item: Priced, price: Decimal | None, peer: Peer | None, promises: Promises) -> Traits:

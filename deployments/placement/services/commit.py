@@ -21,7 +21,7 @@ from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
-from deployments.models import Allocation, Contract, Deployment
+from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment
 from deployments.placement.services.neighbours import Neighbours, Placed
 from deployments.rights.rules import Rights
 from deployments.rights.services import rights_placed
@@ -142,13 +142,17 @@ def _keys(deployment: Deployment) -> Keys:
     return Keys(deployment, dict(earlier) if deployment.attempt > 1 or deployment.site else {})
 
 
-def lock_for_commits(deployment: Deployment) -> None:
-    """Take the locks of a commit in their order, before a locked deployment releases lines or commits a second time.
+def lock_for_commits(deployments: Sequence[Deployment]) -> None:
+    """Take the locks of a commit in their order, before locked deployments release lines or commit a second time.
 
-    Otherwise it would wait for a ledger with rows in its hand for which the holder of that ledger may wait.
+    Otherwise they would wait for a ledger with rows in their hand for which the holder of that ledger may wait.
     """
-    before = Deployment.objects.filter(pk__in=deployment.predecessors).order_by("-created_at")
-    for rows in (before, Identity.objects.filter(pk=deployment.owner_id)):
+    predecessors = [key for deployment in deployments for key in deployment.predecessors]
+    before = Deployment.objects.filter(pk__in=predecessors).order_by(*LOCK_ORDER)
+    owners = Identity.objects.filter(pk__in={deployment.owner_id for deployment in deployments}).order_by(
+        "pk"
+    )
+    for rows in (before, owners):
         list(rows.select_for_update(no_key=True).values_list("pk", flat=True))
     lock_all()
 

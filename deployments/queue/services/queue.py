@@ -13,6 +13,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.snapshot import outdate, read_once
 from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
 from deployments.bids.rules.request import Requested
@@ -51,6 +52,7 @@ def waiting(node: Node) -> QuerySet[Deployment]:
     return Deployment.objects.filter(in_queue(), orchestrator=node).order_by("created_at", "pk")
 
 
+@read_once
 def anybody_waits() -> bool:
     """Return whether a deployment is in the queue of any node of this site."""
     return Deployment.objects.filter(in_queue()).exists()
@@ -64,6 +66,8 @@ def ahead_of(
     These are all in the queue, or those before `deployment` if it queues too. `owner`: who reads about them, None for
     another site.
     """
+    if not anybody_waits():
+        return NOBODY_AHEAD
     queues = deployment is not None and deployment.queue_wanted
     keys: Sequence[str] = order_of(node.pk, deployment if queues else None).keys
     if deployment is not None and deployment.pk in keys:
@@ -214,6 +218,7 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
     Deployment.objects.filter(pk=deployment.pk).update(
         queued_at=queued_at, reason=reason, reasons=reasons, queue_until=deployment.queue_until
     )
+    outdate()
     deployment.queued_at, deployment.reason, deployment.reasons = queued_at, reason, reasons
     if first:
         record(deployment, EventKind.QUEUE, reason, status="queued")

@@ -32,7 +32,8 @@ from deployments.volume.remote.selectors import MISSING
 from node.peers.exclusions import CODE as PEER_ENDED
 from node.volume.people import COMPARE
 from node.wake import NETWORK, wake
-from node.workers.claims import take
+from node.workers.claims import free_abandoned, take
+from node.workers.rules import on_worker_node
 
 # Codes of refusals that soon pass: the message is sent again.
 PASSING: Final = frozenset(
@@ -58,6 +59,12 @@ def part_claim(pk: int, now: datetime) -> Part | None:
     part = Part.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
     part.claim = token
     return part
+
+
+def part_claims_drop() -> None:
+    """Free the claims that ended workers of the host node have left."""
+    if not on_worker_node():
+        free_abandoned(Part.objects.all())
 
 
 def part_moved_on(part: Part) -> bool:

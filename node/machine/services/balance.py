@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.snapshot import read_once
 from node.image.services import images_held
 from node.machine.rules.hardware import Usage
 from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, resuming, view_of
@@ -116,18 +117,23 @@ def view_from(
     node: Node, row: Onboarding, account: Account, *, making_room: bool = False, more_volumes_bytes: int = 0
 ) -> LedgerView:
     """Return the node's ledger. Of a successor, only what exceeds the room of its lenders counts as committed."""
-    busy, unused = images_held(node)
+    (busy, unused), in_volumes, in_containers = _stored_bytes(node)
     spare = unused if making_room else 0
     allocated = account.allocated()
     view = view_of(
         amount_of(row, node),
         [excess(account.held(), allocated)],
         [allocated],
-        volumes_bytes=volumes_bytes(node) + more_volumes_bytes,
+        volumes_bytes=in_volumes + more_volumes_bytes,
         images_bytes=busy + unused - spare,
-        kept_bytes=kept_bytes(node),
+        kept_bytes=in_containers,
     )
     return replace(view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes)
+
+
+@read_once
+def _stored_bytes(node: Node) -> tuple[tuple[int, int], int, int]:
+    return images_held(node), volumes_bytes(node), kept_bytes(node)
 
 
 def used_by_others(view: LedgerView, usage: Usage) -> Resources:

@@ -10,6 +10,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.snapshot import read_once
 from node.alarm.services import disk_tell
 from node.machine.rules.hardware import HardwareFacts, Usage
 from node.models import ForeignContainer, Node, NodeEvent, UsageSample
@@ -42,6 +43,7 @@ def hardware_of(node: Node) -> HardwareFacts:
     return HardwareFacts.parse(probe().hardware())
 
 
+@read_once
 def usage_of(node: Node) -> dict[str, Any] | None:
     """Return the usage of the node's machine: measured now if it is this machine, else the newest sample.
 

@@ -8,7 +8,7 @@ of those that it replaces.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
@@ -21,6 +21,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.snapshot import outdate, read_once
 from node.machine.rules import ledger as rules
 from node.machine.rules.hardware import Usage
 from node.machine.rules.ledger import Granted, Headroom, LedgerItem, LedgerView
@@ -52,6 +53,7 @@ __all__ = [
     "LedgerItem",
     "LedgerView",
     "allocate",
+    "allocate_all",
     "commit",
     "expire",
     "free_now",
@@ -64,6 +66,12 @@ __all__ = [
 ]  # fmt: skip
 
 State = Reservation.State
+ALLOCATED: Final[Mapping[str, object]] = {
+    "state": State.ALLOCATED,
+    "expires_at": None,
+    "predecessors": [],
+    "lenders": [],
+}
 # `draining_reasons` reads these columns of a node.
 DRAIN = ("node__name", "node__draining_at", "node__drain_reason")
 
@@ -120,6 +128,7 @@ def free_now(
     return free.view, free.headroom, held, port_ranges(node, own=True).drawn.free_count(held)
 
 
+@read_once
 def offer_of(node: Node) -> Onboarding | None:
     """Return what the node offers, with its present name and drain in `node`; None when it is not onboarded."""
     rows = Onboarding.objects.select_related("node").filter(node=node)
@@ -206,6 +215,19 @@ def _account_for(holder: Holder, node: Node, lines: Sequence[Reservation], now: 
     return account
 
 
+def allocate_all(allocation_ids: Collection[str], now: datetime) -> dict[str, Refusal]:
+    """Call `allocate` for each, and return the refusals. The usual case costs one query."""
+    lines = Reservation.objects.filter(allocation_id__in=allocation_ids, state=State.COMMITTED)
+    plain = lines.filter(expires_at__gt=now, predecessors=[], lenders=[])
+    refusals = {}
+    for key in allocation_ids if allocation_ids and plain.update(**ALLOCATED) < len(allocation_ids) else ():
+        try:
+            allocate(key, now=now)
+        except Refusal as refusal:
+            refusals[key] = refusal
+    return refusals
+
+
 def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     """Turn a commit into an allocation, which does not expire. Do nothing when it is one already.
 
@@ -213,14 +235,6 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     """
     now = now or timezone.now()
     line = Reservation.objects.filter(allocation_id=allocation_id)
-    started: dict[str, object] = {
-        "state": State.ALLOCATED,
-        "expires_at": None,
-        "predecessors": [],
-        "lenders": [],
-    }
-    if line.filter(state=State.COMMITTED, expires_at__gt=now, predecessors=[], lenders=[]).update(**started):
-        return
     with transaction.atomic():
         locked = line.select_for_update().first()
         if locked is None or has_expired(locked, now):
@@ -238,7 +252,7 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
                 status=409,
                 hint="start it when what it replaces has ended",
             )
-        line.update(**started)
+        line.update(**ALLOCATED)
 
 
 def _still_holding(line: Reservation, now: datetime) -> list[str]:
@@ -308,6 +322,7 @@ def _drop(lines: Any, ports_of: Sequence[str] = ()) -> int:
     if names and PortReservation.objects.filter(allocation_id__in=names).delete()[0]:
         ports_pass_on({node_id for _, _, node_id in found})
     if found:
+        outdate()
         Reservation.objects.filter(pk__in=[pk for pk, _, _ in found]).delete()
         # The data that these allocations wrote to volumes now counts in the ledger by itself.
         volumes_settle((name for _, name, _ in found), {node_id for _, _, node_id in found})

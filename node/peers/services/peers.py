@@ -17,6 +17,7 @@ from capabilities.key import custody
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.snapshot import read_once
 from node.actors.registry import Call
 from node.machine.services.hardware import node_event
 from node.models import Node, Peer, PeerEvent
@@ -42,6 +43,7 @@ def own_addresses() -> list[str]:
     return list(dict.fromkeys(told_addresses() + own_multiaddrs()))[: NUMBERS.peer_addresses_max]
 
 
+@read_once
 def told_addresses() -> list[str]:
     """Return this site's addresses without those of its libp2p host."""
     said = [part.strip() for part in os.environ.get("DMS_ADVERTISE", "").split(",") if part.strip()]

@@ -8,12 +8,12 @@ from typing import Any
 from django.db import transaction
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import allocation_prepared, claim
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import change_to
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
 from deployments.version.services import next_number, version_create
+from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
 
 
@@ -57,7 +57,7 @@ def worked(row: Deployment) -> bool:
         if one.desired in UNWANTED:
             done |= world.ended(one, "stopped")
         elif one.desired == "standby" and not one.prepared_at:
-            claimed = claim(one.pk, now=now, lease_s=60)
+            claimed = due(one.pk, now)
             assert claimed is not None
             allocation_prepared(claimed)
             done = True

@@ -13,12 +13,14 @@ from capabilities.key import custody
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.allocation.services.lifecycle import Ending, allocation_ended, allocation_started
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.reports import allocation_ended
 from deployments.ensemble.model import Ensemble
 from deployments.given import read_given
 from deployments.models import Allocation, Deployment
 from deployments.submit import deployment_submit
 from node.models import Node, Onboarding
+from tests.support.reports import allocation_started
 
 GIB = 1 << 30
 COUNTER = itertools.count(1)

@@ -20,8 +20,8 @@ from node.models import Allowance, NodeEvent
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
-from workers.runner.request import request_of
 from workers.executors.base import Cause, ExecutorError
+from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db
 GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw", "list"))

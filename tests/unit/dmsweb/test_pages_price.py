@@ -7,7 +7,8 @@ import json
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import Ending, allocation_ended
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.reports import allocation_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke

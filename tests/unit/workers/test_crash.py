@@ -19,15 +19,15 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from node.outside import OUTSIDE
 from node.pages import live
+from tests.support import runner as run
 from tests.support.examples import examples, tries_all
 from tests.unit.deployments import world
 from tests.unit.workers.crash.life import Life
 from tests.unit.workers.crash.points import given_time, in_memory
 from tests.unit.workers.crash.shapes import part
 from tests.unit.workers.crash.site import Site
-from workers.runner import reconciliation
-from workers.runner import services as run
 from workers.executors import registry
+from workers.runner import ending, reconciliation
 
 # Its worlds are copies of a database in memory.
 pytestmark = pytest.mark.sqlite
@@ -56,7 +56,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         monkeypatch.setattr("uuid.uuid1", lambda: f"{next(numbers)}")
         monkeypatch.setattr(live, "changed", lambda *_: None)
         monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: made.send(task, *args))
-        monkeypatch.setattr(run, "keep_logs", lambda _: happened("log kept"))
+        monkeypatch.setattr(ending, "keep_logs", lambda _: happened("log kept"))
         monkeypatch.setattr(reconciliation, "keep_logs", lambda _: happened("log kept"))
         monkeypatch.setattr(OUTSIDE, "probe", None)
         monkeypatch.setitem(registry._made, (os.getpid(), made.node.identity.did), {"docker": made.engine})
@@ -106,11 +106,8 @@ def test_after_a_restart_of_the_engine_a_service_waits_for_what_it_depends_on(si
     assert [one.allocation_id for one in alive()] == [base.pk, app.pk]
     site.engine_restarts()
     # The worker hears of the end of `app` first.
-    run.collect(app.execution_id)
-    run.allocation_start(app.pk)
-    assert not alive()
-    site.sweep()
-    site.sweep()
+    site.runner.note_ends([app.execution_id])
+    site.runner.sync()
     assert [one.allocation_id for one in alive()] == [base.pk, app.pk]
 
 

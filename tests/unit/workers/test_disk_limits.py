@@ -11,9 +11,9 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
 from node.volume.services import volume_begin, volume_mounted
 from tests.unit.deployments import world
-from workers.runner import disks
 from workers.executors.base import Cause
 from workers.executors.docker.usage import fullest_folder
+from workers.runner import disks
 
 GIB = 1 << 30
 

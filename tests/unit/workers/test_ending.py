@@ -9,9 +9,10 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.runner import services as run
 from workers.executors.base import Cause, Execution, State
+from workers.runner import ending, sync
 
 
 @pytest.mark.django_db
@@ -30,7 +31,9 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
     def remove(execution_id: str) -> None:
         if execution_id == one.execution_id:
             # The other one ends, and is gone, while this one is still being removed.
-            run.collect(two.execution_id)
+            runner.note_ends([two.execution_id])
+            for _ in range(3):
+                runner.make_pass()
         seen.append((execution_id, Deployment.objects.get().status in states.TERMINAL))
 
     def inspect(execution_id: str) -> Execution:
@@ -39,9 +42,11 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
     executor = SimpleNamespace(
         inspect=inspect, remove=remove, remove_deployment=lambda *_: None, rescue_volumes=lambda *_: None
     )
-    monkeypatch.setattr(run, "executor_of", lambda _: executor)
-    monkeypatch.setattr(run, "keep_logs", lambda _: None)
-    run.collect(one.execution_id)
+    monkeypatch.setattr(ending, "executor_of", lambda _: executor)
+    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    runner = run.InlineRunner(node.pk)
+    runner.note_ends([one.execution_id])
+    runner.sync()
     assert seen == [(two.execution_id, False), (one.execution_id, False)]
     assert Deployment.objects.get().status == states.COMPLETED
 
@@ -63,10 +68,10 @@ def test_the_end_of_an_execution_cleans_up_only_if_the_deployment_has_ended_befo
             key, "", deployment.pk, State.EXITED, exit_code=0, cause=Cause.COMPLETED
         ),
         remove=lambda _: ended_meanwhile and deployment_advance(deployment.pk),
-        remove_deployment=lambda key, kept: cleaned.append(key),
         rescue_volumes=lambda *_: None,
     )
-    monkeypatch.setattr(run, "executor_of", lambda _: executor)
-    monkeypatch.setattr(run, "keep_logs", lambda _: None)
+    monkeypatch.setattr(ending, "executor_of", lambda _: executor)
+    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    monkeypatch.setattr(sync, "wake_nodes", lambda changed, task: cleaned.extend(key for _, key in changed))
     run.collect(row.execution_id)
     assert (Deployment.objects.get().status, cleaned) == (states.COMPLETED, [deployment.pk] * ended_meanwhile)

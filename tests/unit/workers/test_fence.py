@@ -16,8 +16,8 @@ from deployments.nodes.services.loss import node_beat, note_lost_nodes
 from node.models import Node
 from node.workers.selectors import PATIENCE
 from tests.unit.deployments import world
-from workers.runner import reconciliation
 from workers.executors.base import Cause, Execution, ExecutorError, State
+from workers.runner import reconciliation
 from workers.runtime import fencing, heartbeat, lifecycle
 from workers.runtime.fencing import Fence
 

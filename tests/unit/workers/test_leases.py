@@ -13,6 +13,7 @@ from capabilities.services import identity_for_peer
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
 from node.workers.rules import HOST_VARIABLE
+from tests.support.runner import InlineRunner
 from tests.unit.deployments.played_orchestrator import allocate
 from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
@@ -38,7 +39,7 @@ def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  
 
 @pytest.fixture
 def keeper(here: House) -> Leases:  # noqa: F811
-    return Leases(here.node)
+    return Leases(here.node, InlineRunner(here.node.pk))
 
 
 def silent_for(seconds: float, *, due: bool = True) -> None:

@@ -14,9 +14,9 @@ from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.unit.deployments import world
 from tests.unit.workers.test_gpu_use import HELD, Working
-from workers.runner import samples
 from workers.executors.base import Cause, ExecutorError, Stats
 from workers.probes.gpu_use import look
+from workers.runner import samples
 
 pytestmark = pytest.mark.django_db
 SECOND_NS = 1_000_000_000

@@ -15,7 +15,9 @@ from workers.runtime import bootsteps, lifecycle
 def test_a_worker_whose_take_over_fails_stops(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     signals = []
     monkeypatch.setattr(bootsteps.os, "kill", lambda _, number: signals.append(number))
-    monkeypatch.setattr(lifecycle, "drop_leases", MagicMock(side_effect=OSError("no space left on device")))
+    monkeypatch.setattr(
+        lifecycle, "part_claims_drop", MagicMock(side_effect=OSError("no space left on device"))
+    )
     worker = MagicMock()
     bootsteps.NodeWorker(worker)._follow(worker, SimpleNamespace(pk=1, name="attic"), tmp_path / "node.lock")
     assert signals == [signal.SIGTERM]

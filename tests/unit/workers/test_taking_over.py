@@ -6,8 +6,7 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation
+from deployments.models import Part
 from tests.unit.deployments import world
 from workers.runner import reconciliation
 from workers.runtime import lifecycle
@@ -22,9 +21,10 @@ def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch
         raise OperationalError("away")
 
     monkeypatch.setattr(execute, "local_node", lambda: node)
-    for name in ("record_executors", "record_facts", "record_sample", "take_up"):
+    for name in ("record_executors", "record_facts", "record_sample"):
         monkeypatch.setattr(execute, name, fail)
-    monkeypatch.setattr(reconciliation, "compare", done.append)
+    monkeypatch.setattr(reconciliation, "take_up", fail)
+    monkeypatch.setattr(reconciliation, "compare", lambda node, runner: done.append(node))
     execute.take_over()
     assert done == [node]
 
@@ -33,8 +33,7 @@ def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch
 def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     node = world.make_node()
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
-    deployment_advance(deployment.pk)
-    Allocation.objects.update(lease_until=timezone.now())
+    Part.objects.create(deployment=deployment, site="did:key:zOther", epoch=1, lease_until=timezone.now())
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     lifecycle.forget_claims(node)
-    assert not Allocation.objects.exclude(lease_until=None).exists()
+    assert not Part.objects.exclude(lease_until=None).exists()

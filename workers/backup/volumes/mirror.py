@@ -19,11 +19,11 @@ from node.machine.rules.quantities import show_bytes
 from node.models import Volume
 from node.workers.locks import lock_take, locked_if_free
 from node.workers.stopping import pause
-from workers.runner.terminals import AllocationTerminals
 from workers.backup.access import backup_folder
 from workers.backup.volumes import owners
 from workers.browse.unpacker import Room
 from workers.files.removal import remove_folder
+from workers.runner.terminals import AllocationTerminals
 from workers.transfer.ends import Ends
 from workers.transfer.here import program_on
 from workers.transfer.known import Known

@@ -27,7 +27,6 @@ from node.machine.rules.quantities import show_bytes
 from node.models import Volume
 from node.workers.locks import locked_if_free
 from node.workers.stopping import leave_if_stopping
-from workers.runner.terminals import AllocationTerminals
 from workers.backup.access import backup_folder, site_restic
 from workers.backup.restic import Restic, keeps_holes, lines_of
 from workers.backup.volumes import owners
@@ -36,6 +35,7 @@ from workers.backup.volumes.running import Running
 from workers.browse.tree import Fault
 from workers.executors.base import ExecutorError
 from workers.files.removal import remove_folder
+from workers.runner.terminals import AllocationTerminals
 from workers.transfer.ends import Ends, plain
 from workers.transfer.here import program_on
 from workers.transfer.known import Known

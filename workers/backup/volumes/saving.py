@@ -30,7 +30,6 @@ from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import volumes_set_aside
 from node.workers.stopping import leave_if_stopping
-from workers.runner.terminals import AllocationTerminals
 from workers.backup.access import site_restic
 from workers.backup.volumes import owners
 from workers.backup.volumes.mirror import Mirror, mirror_drop, mirrors_trim, turn_with
@@ -38,6 +37,7 @@ from workers.backup.volumes.running import Running
 from workers.backup.volumes.straight import has_views, view_of
 from workers.browse.tree import Fault
 from workers.executors.base import ExecutorError
+from workers.runner.terminals import AllocationTerminals
 from workers.transfer.ends import Ends
 from workers.volume.folders import folder_of, set_aside
 

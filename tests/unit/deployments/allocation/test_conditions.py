@@ -6,11 +6,8 @@ import json
 from typing import Any
 
 import pytest
-from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import claim, unfinished_on
-from deployments.allocation.services.order import stopping_after, stops_later
 from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.document import allocation_document
@@ -23,6 +20,7 @@ from deployments.run.rules import needed_by
 from deployments.run.services import _demand_ready
 from deployments.services.stop import stop_ask
 from deployments.translate import translate
+from tests.support import reports
 from tests.unit.deployments import world
 from tests.unit.deployments.engine.test_updating import Shop
 from tests.unit.deployments.updating import service
@@ -58,8 +56,7 @@ def running() -> Deployment:
 
 
 def due(deployment: Deployment) -> set[str]:
-    rows = {row.pk: row for row in deployment.allocations.all()}
-    return {rows[key].name for key, _ in unfinished_on(next(iter(rows.values())).node_id)}
+    return {row.name for row in deployment.allocations.all() if reports.due(row.pk)}
 
 
 @pytest.mark.django_db
@@ -79,11 +76,6 @@ def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
     assert due(deployment) == {"db"}
     world.started(deployment.allocations.get(name="db"))
     assert due(deployment) == {"setup"}
-    claims = {
-        row.name: claim(row.pk, now=timezone.now(), lease_s=60) is not None
-        for row in deployment.allocations.filter(name__in=["setup", "web"])
-    }
-    assert claims == {"setup": True, "web": False}
     Allocation.objects.filter(name="db").update(health="healthy")
     assert due(deployment) == {"web"}
 
@@ -94,11 +86,10 @@ def test_an_allocation_stops_after_those_that_wait_for_it() -> None:
     stop_ask(deployment, "asked for")
     deployment_advance(deployment.pk)
     turns = []
-    while rows := [row for row in deployment.allocations.filter(status="running") if not stops_later(row.pk)]:
+    while rows := [row for row in deployment.allocations.all() if reports.due(row.pk)]:
         turns.append({row.name for row in rows})
         for row in rows:
             world.ended(row, "stopped")
-        assert stopping_after(rows[0]).exists() == (len(turns) < 3)
     assert turns == [{"setup", "proxy"}, {"web"}, {"db"}]
 
 

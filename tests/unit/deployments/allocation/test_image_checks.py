@@ -10,11 +10,11 @@ from django.utils import timezone
 
 from deployments.allocation.rules.health import check_of
 from deployments.allocation.services.health import checked_on, health_note, specs_of
-from deployments.allocation.services.lifecycle import allocation_started
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.document import healthcheck_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from tests.support.reports import allocation_started
 from tests.unit.deployments import world
 
 CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "keep"}

@@ -14,7 +14,7 @@ from deployments.allocation.rules import readiness
 from deployments.allocation.rules.names import Member, Naming, layout_of, naming_of
 from deployments.allocation.services import health
 from deployments.allocation.services.names import ARRANGE
-from deployments.allocation.services.uptime import SETTLE
+from deployments.allocation.services.waking import SYNC
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import AllocationSpec, Execution, UpdateSpec
 from deployments.rules.ports import PortBinding
@@ -158,5 +158,5 @@ def test_the_node_is_woken_when_a_successor_gets_healthy_and_when_it_loses_that(
     for state in ("healthy", "unhealthy"):
         with django_capture_on_commit_callbacks(execute=True):
             health.health_note(checked, state=state, failures=0, detail="")
-    assert [task for task in sent if task in (SETTLE, ARRANGE)] == [SETTLE, ARRANGE]
+    assert [task for task in sent if task in (SYNC, ARRANGE)] == [SYNC, ARRANGE]
     assert successor.get().up_at is None  # until its node has given it its names

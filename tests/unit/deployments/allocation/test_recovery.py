@@ -16,12 +16,14 @@ from hypothesis import strategies as st
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import recovery
 from deployments.allocation.services.health import checked_on, health_note
-from deployments.allocation.services.lifecycle import claim
+from deployments.allocation.services.waking import SYNC
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from node.models import Reservation
+from tests.support.reports import due
+from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -148,7 +150,7 @@ def pauses_over() -> None:
 
 
 def claimed(row: Allocation) -> bool:
-    return claim(row.pk, now=timezone.now(), lease_s=60) is not None
+    return due(row.pk) is not None
 
 
 @pytest.mark.django_db
@@ -162,10 +164,9 @@ def test_a_restart_keeps_its_reservation_and_counts_its_attempts() -> None:
     assert web.execution_id.endswith("-2")
     assert Reservation.objects.filter(state=Reservation.State.ALLOCATED).count() == 2
     assert web.restart_at is not None
-    assert claim(web.pk, now=web.restart_at - timedelta(milliseconds=1), lease_s=60) is None
+    assert due(web.pk, web.restart_at - timedelta(milliseconds=1)) is None
     pauses_over()
     assert claimed(web)
-    assert not claimed(web)
     assert world.started(web)
     told = list(web.attempts.values_list("number", "cause", "exit_code", "why"))
     assert told == [(1, "oom_killed", 137, ""), (2, "", None, "killed for memory: as reported")]
@@ -291,17 +292,19 @@ def test_too_often_redeploys_everything_that_has_not_ended() -> None:
 
 @pytest.mark.django_db(transaction=True)
 def test_a_restart_is_begun_when_its_pause_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    sent: list[tuple[str, str, float | None]] = []
+    sent: list[tuple[str, float | None]] = []
 
     def send(task: str, args: list[str], countdown: float | None = None, **_: Any) -> None:
-        sent.append((task, args[0], countdown))
+        sent.append((task, countdown))
 
     deployment = deploy("one_for_one")
     web = deployment.allocations.get(name="web")
     monkeypatch.setattr("node.wake.current_app.send_task", send)
     world.ended(web, "exit_code", 1)
-    ((task, key, after_s),) = [one for one in sent if one[0].endswith("execute.start")]
-    assert key == web.pk
+    sent.clear()
+    InlineRunner(web.node_id, lambda assignment: assignment.key == web.pk).sync()
+    ((task, after_s),) = sent
+    assert task == SYNC
     assert after_s == pytest.approx(NUMBERS.allocation_backoff_s, abs=0.2)
 
 
@@ -314,10 +317,11 @@ def test_a_group_goes_on_without_waiting_for_the_sweep(monkeypatch: pytest.Monke
         lambda task, args, **_: sent.append((task.rpartition(".")[2], args[0])),
     )
     world.ended(db.get(), "killed", 137)
-    assert ("stop", web.get().pk) in sent
+    woken = ("sync", web.get().deployment_id)
+    assert woken in sent and claimed(web.get())
     sent.clear()
     world.ended(web.get(), "stopped", None)
-    assert ("start", db.get().pk) in sent
+    assert woken in sent
     pauses_over()
     sent.clear()
     world.started(db.get())
@@ -325,7 +329,7 @@ def test_a_group_goes_on_without_waiting_for_the_sweep(monkeypatch: pytest.Monke
     checked = next(row for row in checked_on(web.get().node_id) if row.allocation_id == db.get().pk)
     sent.clear()
     health_note(checked, state="healthy", failures=0, detail="exit code 0")
-    assert ("start", web.get().pk) in sent
+    assert woken in sent
     assert claimed(web.get())
 
 

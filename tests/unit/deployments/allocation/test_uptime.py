@@ -11,12 +11,12 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.health import checked_on, health_note
-from deployments.allocation.services.lifecycle import claim
 from deployments.allocation.services.uptime import allocations_up
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask
+from tests.support.reports import due
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db
@@ -40,7 +40,7 @@ def restart(deployment: Deployment, name: str = "web") -> Allocation:
     """Let the next attempt begin, as a worker does once its pause is over."""
     rows = deployment.allocations.filter(name=name)
     rows.update(restart_at=timezone.now())
-    row = claim(rows.get().pk, now=timezone.now(), lease_s=10)
+    row = due(rows.get().pk)
     assert row is not None and world.started(row)
     deployment_advance(deployment.pk)
     return rows.get()

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import allocation_started
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import offers
 from deployments.engine.advance import deployment_advance
@@ -16,6 +15,7 @@ from deployments.entry.api.allocations import AllocationSerializer
 from deployments.models import Allocation, Bid
 from node.machine.rules.engines import Traits
 from node.models import Node
+from tests.support.reports import allocation_started
 from tests.unit.deployments import world
 
 APP = {"type": "docker", "image": "app"}

@@ -12,7 +12,6 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
-from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
@@ -20,6 +19,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 
 

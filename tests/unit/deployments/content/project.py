@@ -12,7 +12,6 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.allocation.services.uptime import allocations_up
 from deployments.change.services import change_apply, change_of
 from deployments.content.services import Counts, Revised, revised
@@ -27,6 +26,7 @@ from deployments.secret.given import values_to_start
 from deployments.secret.services import secret_set
 from deployments.version.selectors import wanted_in
 from node.models import Node
+from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 
 # Translates compose.yaml as `deploy` does, and writes the chunks into a folder. It also runs in release 0.2.0.

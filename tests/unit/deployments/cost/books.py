@@ -11,7 +11,8 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.services import identity_for_peer
-from deployments.allocation.services.lifecycle import Ending, allocation_ended
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.reports import allocation_ended
 from deployments.cost.rules.amounts import ChargeKind
 from deployments.cost.rules.contract import SignedContract, did_for
 from deployments.cost.rules.papers import Deed

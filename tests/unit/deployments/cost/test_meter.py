@@ -7,7 +7,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import Ending, allocations_write_off
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.cost.rules.spans import OPEN
 from deployments.cost.services.meter import meter_end, meter_start, meters_check
 from deployments.cost.services.statements import statements_look

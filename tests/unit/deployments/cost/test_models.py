@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import Ending
+from deployments.allocation.rules.assignments import Ending
 from deployments.cost.rules.amounts import Sum, amount_of, balance
 from deployments.cost.rules.papers import Deed
 from deployments.cost.services.contracts import contract_terminate

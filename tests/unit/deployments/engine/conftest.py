@@ -11,10 +11,9 @@ from django.db import connection
 
 from deployments.engine import advance
 from deployments.engine.apply import apply
-from deployments.engine.bidding import Bidder
-from deployments.engine.facts import Bidding, Facts
+from deployments.engine.facts import Facts
 from deployments.engine.observe import observe
-from deployments.engine.plan import OnAllocations, Plan
+from deployments.engine.plan import Plan
 from deployments.models import Deployment
 
 OF_DEPLOYMENT = ("desired", "failure", "status", "reason", "running_at", "ended", "queued")
@@ -26,14 +25,14 @@ WORDS = ("detail", "health_detail", "progress", "exit_code")
 def foreseen(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hold `effects.after` and `apply` together: later rules, the property test and `./dms plan` rely on the first."""
 
-    def checked(deployment: Deployment, plan: Plan, bidder: Bidder, now: datetime) -> Bidding:
-        bidding = apply(deployment, plan, bidder, now)
+    def checked(plans: dict[Deployment, Plan], now: datetime) -> None:
+        apply(plans, now)
         counted = connection.queries_logged or connection.execute_wrappers
         # What comes of bids is not known before.
-        if not counted and not any(isinstance(action, OnAllocations) for action in plan.actions):
-            stored = observe(Deployment.objects.get(pk=deployment.pk), now)
-            assert _essence(stored) == _essence(plan.expected), list(map(str, plan.actions))
-        return bidding
+        for deployment, plan in plans.items():
+            if not counted and not plan.placing:
+                stored = observe(Deployment.objects.get(pk=deployment.pk), now)
+                assert _essence(stored) == _essence(plan.expected), list(map(str, plan.actions))
 
     monkeypatch.setattr(advance, "apply", checked)
 

@@ -65,7 +65,7 @@ def test_a_placement_on_this_site_sends_no_task_but_the_start(
     )
     with django_capture_on_commit_callbacks(execute=True):
         deployment_advance(deployment.pk)
-    assert sent == ["workers.tasks.execute.start"]
+    assert sent == ["workers.tasks.execute.sync"]
 
 
 def migrating() -> Deployment:

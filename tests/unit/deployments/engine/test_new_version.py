@@ -10,7 +10,6 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.allocation.services.kept import containers_kept
-from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, WebAddress
 from deployments.open.visits import address_of, allocation_at
@@ -23,6 +22,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
 from node.outside import OUTSIDE
+from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db

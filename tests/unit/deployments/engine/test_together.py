@@ -9,7 +9,6 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import allocation_prepared, claim
 from deployments.allocation.services.names import layout_on
 from deployments.change.scale import change_scaled
 from deployments.engine import wishes
@@ -17,6 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Update
 from deployments.rules import states
 from node.outside import OUTSIDE
+from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree
 
@@ -55,7 +55,7 @@ def copy(name: str) -> Allocation:
 
 def prepare(row: Deployment, *names: str) -> None:
     for name in names:
-        claimed = claim(copy(name).pk, now=timezone.now(), lease_s=60)
+        claimed = due(copy(name).pk)
         assert claimed is not None
         allocation_prepared(claimed)
     deployment_advance(row.pk)

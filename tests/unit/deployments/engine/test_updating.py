@@ -11,7 +11,6 @@ from django.db import transaction
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.allocation.services.lifecycle import allocation_prepared, claim
 from deployments.bids.services.bidding import demand_of
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.preview import next_step_of
@@ -20,6 +19,7 @@ from deployments.models import Allocation, Deployment, Update
 from deployments.rules import states
 from deployments.rules.versions import only
 from node.outside import OUTSIDE
+from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree
 
@@ -47,7 +47,7 @@ class Shop:
         for one in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
             if one.desired in states.UNWANTED:
                 done = world.ended(one, "stopped")
-            elif one.desired == "standby" and (claimed := claim(one.pk, now=timezone.now(), lease_s=60)):
+            elif one.desired == "standby" and (claimed := due(one.pk)):
                 allocation_prepared(claimed)
                 done = True
             elif one.execution_id and one.status == "pending" and not one.restart_at:

@@ -20,8 +20,8 @@ from node.firewall.services import failure_accept, record, rule_change
 from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.firewall.guests import container, job, site
-from workers.runner.request import request_of
 from workers.executors.base import ExecutorError
+from workers.runner.request import request_of
 
 
 def reach(deployment, node):

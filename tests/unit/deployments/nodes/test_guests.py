@@ -9,7 +9,8 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.allocation.services.lifecycle import Ending, allocation_ended
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.reports import allocation_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.nodes.services.notice import notices_give

@@ -10,7 +10,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.lifecycle import Ending, allocation_ended, with_all
+from deployments.allocation.rules.assignments import Ending
+from deployments.allocation.services.lifecycle import with_all
+from deployments.allocation.services.reports import allocation_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, DeploymentEvent
 from deployments.notice.lines import line_tell, lines_due

@@ -16,7 +16,6 @@ from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
 from capabilities.services import identity_for_user
-from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
 from deployments.engine.preview import launch_of
@@ -31,6 +30,7 @@ from node.models import Node, Onboarding, Peer, PortReservation, Reservation, Us
 from node.outside import OUTSIDE
 from node.peers.services.peers import peer_learn
 from tests.support.examples import examples
+from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 from tests.unit.node.other_site import Other
@@ -228,9 +228,9 @@ def test_the_actions_are_those_that_the_engine_then_applies(node, alice, monkeyp
     ]
     new, applied, real = world.submit(node, alice, tree, replace_same=True), [], advance.apply
 
-    def watched(deployment, made, *more):
-        applied.extend(made.actions if deployment == new else ())
-        return real(deployment, made, *more)
+    def watched(plans, now):
+        applied.extend(plans[new].actions if new in plans else ())
+        real(plans, now)
 
     monkeypatch.setattr(advance, "apply", watched)
     run_to_rest(new, old)

@@ -13,7 +13,6 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments import removal
 from deployments.allocation.services.kept import containers_kept
-from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
@@ -29,6 +28,7 @@ from deployments.rules.paths import path_at
 from node.actors.registry import Call
 from node.capability.rules.preferences import GUEST_HOURS, read
 from node.models import Node, Peer, Reservation
+from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator, allocate, commit
 

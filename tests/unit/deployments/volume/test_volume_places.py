@@ -24,8 +24,8 @@ from deployments.volume.removal import volume_delete
 from deployments.volume.told import volumes_told
 from node.models import Node, Volume
 from node.volume.services import volume_mounted, volumes_found
+from tests.support.runner import allocation_start
 from tests.unit.deployments import world
-from workers.runner.services import allocation_start
 from workers.volume.folders import named_folder
 from workers.volume.services import volume_awaited
 

@@ -117,13 +117,13 @@ class Life:
         if not passed:
             return
         after, left = site.moment(), list(site.engine.meanwhile)
-        for number, point, dropped in self._chosen(passed):
+        for number, point in self._chosen(passed):
             self.told.append(f"  killed at point {number} of {len(passed)}, just after {point.what}")
             site.back_to(point.moment)
             site.holds()
-            site.reborn(leases_dropped=dropped)
+            site.reborn()
             site.settles(self.known)
-            self.seen |= {(dropped, of) for of in point.look}
+            self.seen |= {("killed", of) for of in point.look}
             self.told.pop()
         if writes and self.chance.random() < REFUSED_SHARE:
             site.back_to(before)
@@ -149,21 +149,20 @@ class Life:
             site.settles(self.known)
         self.told.pop()
 
-    def _chosen(self, passed: list[Point]) -> list[tuple[int, Point, bool]]:
+    def _chosen(self, passed: list[Point]) -> list[tuple[int, Point]]:
         """Return the points that are tried: those that leave what no other has left before, or some of these.
 
         What is left the same way goes on the same way: it is counted, and not tried again.
         """
         found = []
         for number, point in enumerate(passed, 1):
-            dropped = self.chance.random() < 0.5
             self.hit[point.what] += 1
-            if {(dropped, of) for of in point.look} - self.seen:
-                found.append((number, point, dropped))
+            if {("killed", of) for of in point.look} - self.seen:
+                found.append((number, point))
         if self.points_max and len(found) > self.points_max:
-            self.hit.subtract(point.what for _, point, _ in found)
+            self.hit.subtract(point.what for _, point in found)
             found = self.chance.sample(found, self.points_max)
-            self.hit.update(point.what for _, point, _ in found)
+            self.hit.update(point.what for _, point in found)
         return found
 
     def _key(self) -> str:
@@ -285,10 +284,9 @@ class Life:
 
     def take_over(self) -> None:
         """A worker starts."""
-        dropped = self.chance.random() < 0.5
 
         def takes_over() -> None:
-            self.site.reborn(leases_dropped=dropped)
+            self.site.reborn()
             self.site.sweep()
             self.site.compare()
 
@@ -307,6 +305,7 @@ class Life:
                 site.cancel(rows[place % len(rows)].deployment_id)
             elif rows:
                 site.by_hand(rows[place % len(rows)], what)
+            site.runner.make_pass()
 
         self.told.append(f"during the engine's next call: {what} {place}")
         site.engine.meanwhile[:] = [meanwhile]

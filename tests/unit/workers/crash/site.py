@@ -19,10 +19,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments import removal
 from deployments.allocation.services.health import checked_on, health_note
-from deployments.allocation.services.lifecycle import drop_leases
 from deployments.allocation.services.names import ARRANGE
-from deployments.allocation.services.recovery import START, STOP
-from deployments.allocation.services.uptime import SETTLE
+from deployments.allocation.services.waking import SYNC
 from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance
 from deployments.engine.apply import CLEAN_UP
@@ -34,14 +32,14 @@ from deployments.services.stop import ADVANCE, stop_ask
 from node.capability.rules.preferences import GUEST_HOURS, read
 from node.machine.rules.instances import public_id
 from node.machine.services import ledger
+from node.machine.services.kept import REMOVE_UNWANTED
 from node.models import Node
-from node.workers.claims import resign
+from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
 from tests.unit.workers.crash.engine import FakeEngine, Machine
 from tests.unit.workers.crash.points import Clock, Happened, Memory
-from workers.runner import names, readiness, reconciliation
-from workers.runner import services as run
 from workers.executors.base import Cause, ExecutorError, State
+from workers.runner import names, reconciliation
 
 ENDED = "the engine's event"
 QUIET_TURNS = 40
@@ -126,6 +124,7 @@ class Site:
         # Names of deployments come from it: the same in every run.
         Node.objects.update(peer_id="peer")
         self.node.peer_id = "peer"
+        self.runner = InlineRunner(self.node.pk)
 
     # What happens.
 
@@ -158,18 +157,18 @@ class Site:
     def deliver(self, place: int, *, doubled: bool = False) -> None:
         """The worker takes a message; doubled: the broker keeps it and gives it once more."""
         task, args = self.broker[place] if doubled else self.broker.pop(place)
-        if task == START:
-            run.allocation_start(*args)
-        elif task == STOP:
-            run.allocation_stop(*args)
+        if task == SYNC:
+            self.runner.retry(args)
+            self.runner.sync()
         elif task == ENDED:
-            run.collect(*args)
-        elif task == SETTLE:
-            readiness.settle(*args)
+            self.runner.note_ends(args)
+            self.runner.sync()
+        elif task == REMOVE_UNWANTED:
+            reconciliation.unwanted_remove(self.node)
         elif task == ARRANGE:
             names.arranged(*args)
         elif task == ADVANCE:
-            deployment_advance(*args)
+            self.runner.advance(args)
         elif task == RESOURCES_FREED:
             resources_freed(Node.objects.select_related("identity").get(pk=self.node.pk))
         elif task == PREPARE_NETWORK:
@@ -178,7 +177,7 @@ class Site:
             removal.take_away(lambda key: self.happened("files removed"))
         else:
             assert task == CLEAN_UP, task
-            self._calls(lambda: self.engine.remove_deployment(*args))
+            reconciliation.clean_up(self.node.identity.did, args)
 
     def _calls(self, call: Callable[[], None]) -> None:
         try:
@@ -189,11 +188,11 @@ class Site:
     def sweep(self) -> None:
         """The worker takes up what waits."""
         self.node.refresh_from_db(fields=["preferences"])
-        reconciliation.take_up(self.node)
+        reconciliation.take_up(self.node, self.runner)
 
     def compare(self) -> None:
         """The worker compares rows with what runs, and takes lapsed promises back."""
-        reconciliation.compare(self.node)
+        reconciliation.compare(self.node, self.runner)
         ledger.expire(timezone.now())
 
     def wait(self, seconds: float) -> None:
@@ -268,12 +267,10 @@ class Site:
         if row.health != state:
             deployment_advance(row.deployment_id)
 
-    def reborn(self, *, leases_dropped: bool) -> None:
-        """A new process: of the worker, which forgets the claims before it, or of another one."""
+    def reborn(self) -> None:
+        """A new worker, which knows nothing of what the one before did."""
         self.engine.meanwhile.clear()
-        if leases_dropped:
-            resign()
-            drop_leases(self.node.pk)
+        self.runner = InlineRunner(self.node.pk)
 
     def tell(self, key: str, what: str) -> None:
         """Note what the test does to a deployment: it may show in how that ends."""
@@ -298,6 +295,7 @@ class Site:
         self.told, self.clock.at = moment.told.copy(), moment.at
         self.engine.meanwhile.clear()
         self.statuses = self._statuses()
+        self.runner = InlineRunner(self.node.pk)
 
     def look(self) -> dict[str, str]:
         """Return what decides how each deployment goes on: everything but names and times."""
@@ -315,7 +313,7 @@ class Site:
             parts[key] += [sorted(self.told.story[key]), key in self.engine.machine.networks]
         for key, pk, *rest in self.memory.rows(
             "SELECT deployment_id, id, name, status, health, attempt, execution_id = '', desired,"
-            " desired_attempt > attempt, prepared_at IS NULL, restart_at IS NULL, lease_until IS NULL, type, level,"
+            " desired_attempt > attempt, prepared_at IS NULL, restart_at IS NULL, type, level,"
             " (SELECT group_concat(coalesce(scope, '-')) FROM deployments_allocationattempt WHERE allocation_id = a.id)"
             " FROM deployments_allocation a ORDER BY deployment_id, id"
         ):

@@ -1,0 +1,106 @@
+"""The border between a site and a node: what the site wants of an instance, and what the node reports. Plain data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+
+from capabilities.rules.supplies import Holder
+from deployments.rules.failures import Cause
+
+
+class Wish(StrEnum):
+    """What the site wants of an instance."""
+
+    PREPARE = "prepare"
+    START = "start"
+    RUN = "run"
+    STOP = "stop"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assignment:
+    """An instance for which its node may have something to do.
+
+    At `due_at` the node may act on the wish; one that runs may then count as up. Without a time, it waits for other
+    instances or for its health check, or it is up.
+    """
+
+    key: str
+    deployment_id: str
+    execution_id: str
+    wish: Wish
+    due_at: datetime | None
+    holder: Holder = ()  # whose part of the node's threads it takes
+    level: int = 0
+    running: bool = False  # its start is stored
+    restarting: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Ending:
+    """How an execution ended: its named cause, a sentence about it, and its exit code and time if they are known."""
+
+    cause: Cause
+    detail: str = ""
+    exit_code: int | None = None
+    at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """News of one attempt of an instance. The site ignores a report that is late or comes twice."""
+
+    key: str
+    deployment_id: str
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress(Report):
+    """What the node is doing, or waits for."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Prepared(Report):
+    """The instance has everything for its start.
+
+    In an update, `open_before` are the ports of the instance before it, and `gap` says why that has to end first.
+    """
+
+    open_before: tuple[str, ...] | None = None
+    gap: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Started(Report):
+    """The execution runs.
+
+    `image_check` is the health check that the image brings. `notes` say what the node could not do as it was asked.
+    `exposed` are the TCP ports that the image or the ensemble names.
+    """
+
+    at: datetime
+    address: str = ""
+    image_check: Mapping[str, object] | None = None
+    notes: tuple[str, ...] = ()
+    exposed: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ended(Report):
+    """The attempt is over. After a failed preparation it is the next attempt, which nobody has opened."""
+
+    ending: Ending
+
+
+@dataclass(frozen=True, slots=True)
+class Receipt:
+    """The site's answer to a report. `refusal` says why a started execution has no resources, and must not go on."""
+
+    stored: bool
+    refusal: str = ""

@@ -1,0 +1,29 @@
+"""Does the same work for several things at once, so that one which fails does not fail the others."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from django.db import OperationalError
+
+logger = logging.getLogger(__name__)
+Item = TypeVar("Item")
+
+
+def together_or_apart(work: Callable[[Sequence[Item]], None], items: Sequence[Item]) -> list[Item]:
+    """Do the work, which is one transaction, for all items. If that fails, do it for each; return those that fail.
+
+    A database that is away or full would fail them all, so its error ends the call.
+    """
+    try:
+        work(items)
+    except Exception as fault:
+        if len(items) > 1:
+            return [failed for item in items for failed in together_or_apart(work, [item])]
+        if isinstance(fault, OperationalError):
+            raise
+        logger.exception("%s", items[0])
+        return list(items)
+    return []

@@ -1,0 +1,69 @@
+"""The real runner of a node, with its passes and all its actions in the thread of the test."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from deployments.allocation.rules.assignments import Assignment, Wish
+from deployments.models import Allocation
+from node.models import Node
+from workers.runner import reconciliation
+from workers.runner.sync import Runner
+
+
+class InlineRunner(Runner):
+    """It sees only the assignments that `chosen` accepts. A wake-up is a pass at once."""
+
+    def __init__(self, node_id, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
+        super().__init__(node_id, spawn=lambda work: work())
+        self.chosen = chosen
+
+    def assignments(self, ended, now):
+        return list(filter(self.chosen, super().assignments(ended, now)))
+
+    def wake(self) -> None:
+        self.sync()
+
+
+def _once(node_id, chosen: Callable[[Assignment], bool]) -> InlineRunner:
+    """Return a runner that leaves the next attempts to its successor."""
+    attempts: dict[str, str] = {}
+
+    def first(assignment: Assignment) -> bool:
+        return (
+            chosen(assignment)
+            and attempts.setdefault(assignment.key, assignment.execution_id) == assignment.execution_id
+        )
+
+    return InlineRunner(node_id, first)
+
+
+def allocation_start(key: str) -> None:
+    """Prepare or start an instance, and collect it if it has ended by then."""
+    _once(Allocation.objects.get(pk=key).node_id, lambda one: one.key == key).sync()
+
+
+def allocation_stop(key: str) -> None:
+    _once(Allocation.objects.get(pk=key).node_id, lambda one: one.key == key and one.wish is Wish.STOP).sync()
+
+
+def collect(execution_id: str) -> None:
+    """Tell the node of the end of an execution, which it then looks at."""
+    for node_id in Allocation.objects.filter(execution_id=execution_id).values_list("node", flat=True):
+        told = [execution_id]
+        runner = _once(
+            node_id, lambda one, told=told: one.running and one.execution_id in told and not told.clear()
+        )
+        runner.note_ends([execution_id])
+        runner.sync()
+
+
+def take_up(node: Node, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
+    reconciliation.take_up(node, _once(node.pk, chosen))
+
+
+def compare(node: Node) -> None:
+    """Compare rows and executions, and collect those that have ended."""
+    runner = InlineRunner(node.pk)
+    runner.chosen = lambda one: one.running and one.execution_id in runner._ended
+    reconciliation.compare(node, runner)

@@ -1,0 +1,118 @@
+"""The pure step of a node, for any assignments and any order in which its actions end."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections import Counter
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from deployments.allocation.rules.assignments import Assignment, Wish
+from tests.support.require import ROOT
+from workers.runner.reconcile import LANES, Action, NodeState, Verb, reconcile_node
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+SECOND = timedelta(seconds=1)
+LIMITS = {Verb.START: 4, Verb.STOP: 2, Verb.SETTLE: 1}
+
+
+def assigned(key: str, wish: Wish, **more) -> Assignment:
+    usual = {"deployment_id": "shop", "due_at": NOW, "running": wish is Wish.RUN, "holder": ("ann",)}
+    return Assignment(key=key, execution_id=f"{key}-1", wish=wish, **usual | more)
+
+
+@st.composite
+def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
+    listed = []
+    for number in range(draw(st.integers(0, 12))):
+        wish = draw(st.sampled_from(Wish))
+        more = {
+            "deployment_id": draw(st.sampled_from(["shop", "blog"])),
+            "due_at": draw(st.sampled_from([NOW, NOW, NOW + SECOND, None])),
+            "holder": draw(st.sampled_from([("ann",), ("site", "bob"), ("site", "kim")])),
+            "level": draw(st.integers(0, 2)),
+            "running": wish is Wish.RUN or (wish is Wish.STOP and draw(st.booleans())),
+            "restarting": draw(st.booleans()),
+        }
+        listed.append(assigned(f"a{number}", wish, **more))
+    return listed, frozenset(one.execution_id for one in listed if draw(st.integers(0, 3)) == 0)
+
+
+@given(situations(), st.randoms(use_true_random=False))
+def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
+    assignments, ended = situation
+    left, under_way, now, begun = list(assignments), list[Action](), NOW, Counter()
+    while True:
+        node = NodeState(limits=LIMITS, ended=ended, under_way=under_way)
+        step = reconcile_node(left, node, now)
+        under_way = [*under_way, *step.begin]
+        begun.update(action.assignment.key for action in step.begin)
+        assert not step.cancel
+        assert not reconcile_node(left, replace(node, under_way=under_way), now).begin
+        assert len({action.subject for action in under_way}) == len(under_way)
+        lanes = Counter(LANES[action.verb] for action in under_way)
+        assert all(lanes[lane] <= limit for lane, limit in LIMITS.items())
+        for action in step.begin:
+            one = action.assignment
+            assert (action.verb is Verb.COLLECT) == (one.running and one.execution_id in ended)
+            assert action.verb is Verb.COLLECT or one.due_at <= now
+        if under_way:
+            left.remove(under_way.pop(chance.randrange(len(under_way))).assignment)
+        elif step.next_at:
+            assert step.next_at > now
+            now = step.next_at
+        else:
+            break
+    due = [one.key for one in assignments if one.due_at or (one.running and one.execution_id in ended)]
+    assert begun == Counter(due)
+
+
+@given(situations())
+def test_starts_that_hang_delay_no_stop_and_no_end(situation):
+    assignments, ended = situation
+    hanging = [assigned(f"pull{number}", Wish.START, deployment_id="big") for number in range(9)]
+    busy = NodeState(limits=LIMITS, ended=ended, under_way=[Action(Verb.START, one) for one in hanging])
+    steps = (
+        reconcile_node([*hanging, *assignments], busy, NOW),
+        reconcile_node(assignments, replace(busy, under_way=()), NOW),
+    )
+    beside, alone = (
+        [action for action in step.begin if LANES[action.verb] is not Verb.START] for step in steps
+    )
+    assert beside == alone
+
+
+def test_one_person_leaves_room_for_the_next():
+    many = [assigned(f"a{number}", Wish.START) for number in range(9)]
+    step = reconcile_node([*many, assigned("b", Wish.START, holder=("bob",))], NodeState(limits=LIMITS), NOW)
+    assert [action.subject for action in step.begin] == ["a0", "a1", "b"]
+
+
+def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
+    stopped, forgotten, wanted = (Action(Verb.START, assigned(key, Wish.START)) for key in "abc")
+    node = NodeState(limits=LIMITS, under_way=[stopped, forgotten, wanted])
+    step = reconcile_node([assigned("a", Wish.STOP), wanted.assignment], node, NOW)
+    assert (step.begin, step.cancel) == ([], [stopped, forgotten])
+
+
+def test_a_restart_waits_for_the_end_of_what_it_depends_on():
+    app, base = assigned("app", Wish.START, level=1, restarting=True), assigned("base", Wish.RUN, due_at=None)
+    step = reconcile_node([app, base], NodeState(limits=LIMITS, ended={base.execution_id}), NOW)
+    assert step.begin == [Action(Verb.COLLECT, base)]
+    assert not reconcile_node([app, base], NodeState(limits=LIMITS, under_way=step.begin), NOW).begin
+
+
+def test_the_pause_of_a_start_does_not_hold_for_its_stop():
+    node = NodeState(limits=LIMITS, paused={(Verb.START, "a"): NOW + SECOND})
+    waits = reconcile_node([assigned("a", Wish.START)], node, NOW)
+    assert (waits.begin, waits.next_at) == ([], NOW + SECOND)
+    assert reconcile_node([assigned("a", Wish.STOP)], node, NOW).begin
+
+
+def test_the_step_loads_no_django():
+    program = "import sys, workers.runner.reconcile; sys.exit('django' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0

@@ -1,0 +1,79 @@
+"""Hands the deployments that have news to the engine, in batches."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence, Set
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance, deployments_advance
+from deployments.services.batches import together_or_apart
+from deployments.services.stop import ADVANCE
+from node.logger.rules.spans import TRACES
+from node.wake import send
+from node.workers.rules import on_worker_node
+from node.workers.stopping import leave_if_stopping, pause
+from workers.runtime.threads import Spawn
+
+# While news keep coming, the engine works for a quarter of the time. Its batches grow meanwhile, and cost less.
+PAUSE_FACTOR: Final = 3
+PAUSE_MAX_S: Final = 1.0
+
+
+class Advancer:
+    """Advances deployments in one thread at a time. What comes meanwhile is the next batch.
+
+    `not_yet` returns the deployments that have to wait. Whoever holds one back advances it afterwards.
+    """
+
+    def __init__(self, spawn: Spawn, not_yet: Callable[[], Set[str]]) -> None:
+        self._spawn, self._not_yet = spawn, not_yet
+        self._lock = threading.Lock()
+        self._due: dict[str, Context] = {}  # each with the ids of the request for which it works
+        self._busy = False
+
+    def advance(self, deployment_ids: Iterable[str]) -> None:
+        """Advance deployments now, or with the next batch if another thread is at it."""
+        with self._lock:
+            self._due |= dict.fromkeys(deployment_ids, copy_context())
+            if self._busy or not self._due:
+                return
+            self._busy = True
+        self._turn(after_s=0.0)
+
+    def _turn(self, after_s: float) -> None:
+        begun, due = time.monotonic() + after_s, {}
+        try:
+            pause(after_s)
+            with self._lock:
+                due, self._due = self._due, {}
+            self._work_off(due)
+        finally:
+            with self._lock:
+                self._busy = more = bool(due and self._due)
+                crowded = len(due.keys() | self._due.keys()) > 1
+            if more:
+                after_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - begun)) if crowded else 0.0
+                self._spawn(partial(self._turn, after_s))
+
+    def _work_off(self, due: dict[str, Context]) -> None:
+        def work(batch: Sequence[str]) -> None:
+            if len(batch) == 1:
+                due[batch[0]].copy().run(deployment_advance, batch[0])
+            else:
+                Context().run(deployments_advance, batch)
+
+        # A span belongs to the trace of one deployment.
+        size, left = 1 if TRACES.on else NUMBERS.steps_at_once, list(due)
+        while left:
+            leave_if_stopping()
+            held = self._not_yet()
+            batch, left = [key for key in left[:size] if key not in held], left[size:]
+            if batch and on_worker_node():  # only the host node has the key for bids and tokens
+                send(ADVANCE, *batch, queue="orchestrator")
+            elif batch:
+                together_or_apart(work, batch)

@@ -1,0 +1,118 @@
+"""The actions that stop an instance, and that collect one which has ended by itself."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.assignments import Ended, Ending
+from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
+from deployments.models import Allocation
+from deployments.remote.services.jobs import stop_grace_s
+from deployments.rules.states import Desired
+from deployments.secret.services import covers_of
+from node.machine.services.kept import REMOVE_UNWANTED
+from node.wake import NETWORK, node_queue, send
+from node.workers.rules import on_worker_node
+from node.workers.stopping import leave_if_stopping
+from workers.executors.base import Cause, Execution, ExecutorError, State
+from workers.files.mounted import merge_back
+from workers.files.results import KEEP_RESULTS, keep_results
+from workers.log.source import keep_logs
+from workers.runner import names
+from workers.runner.hooks import before_stop
+from workers.runner.job import Job, Steps, attempt_of
+from workers.runner.kept import measure_if_kept, remove_unless_kept
+from workers.runner.request import executor_of
+from workers.volume.services import SIZES
+from workers.volume.unnamed import volumes_rescued
+
+logger = logging.getLogger(__name__)
+KILLED_EXIT_CODE: Final = 137
+GONE: Final = Ending(Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it")
+
+
+def stop(job: Job) -> Steps:
+    """Stop an instance within its grace period."""
+    allocation = job.allocation
+    asked_ns = allocation.workload.execution.params.get(GRACE)
+    usual_s = NUMBERS.allocation_stop_grace_s if asked_ns is None else min(float(asked_ns) / 1e9, GRACE_MAX_S)
+    grace_s = stop_grace_s(allocation, timezone.now(), usual_s)
+    try:
+        executor, handed_over = executor_of(allocation), False
+        if grace_s == usual_s:  # after the end of its lease there is no time for this
+            handed_over = names.hand_over(job)
+            before_stop(job, executor, grace_s)
+            grace_s = stop_grace_s(allocation, timezone.now(), grace_s)
+        execution = executor.stop(allocation.execution_id, grace_s)
+        if handed_over:
+            names.follow(allocation)  # at once: nothing answers at its address until then
+    except ExecutorError as error:
+        # An instance that never ran does not wait for its engine: the comparison removes leftovers once it answers.
+        never_ran = allocation.status == Allocation.Status.PENDING and error.cause is Cause.ENGINE_UNREACHABLE
+        if error.transient and not never_ran:
+            logger.warning("stopping %s: %s; the sweep tries again", allocation.pk, error.detail)
+            job.wait(f"waiting: {error.detail}")
+            return
+        execution = Execution(allocation.execution_id, allocation.pk, allocation.deployment_id, State.GONE)
+    ending = Ending(Cause.STOPPED, execution.detail, execution.exit_code, execution.ended_at)
+    if execution.exit_code == KILLED_EXIT_CODE:
+        ending = replace(
+            ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
+        )
+    yield from finish(job, ending)
+
+
+def collect(job: Job) -> Steps:
+    """Finish an instance if its execution has ended."""
+    try:
+        execution = executor_of(job.allocation).inspect(job.allocation.execution_id)
+    except ExecutorError as error:
+        logger.warning("inspecting %s: %s", job.allocation.execution_id, error.detail)
+        job.wait(job.progress)
+        return
+    if execution.state is State.EXITED:
+        cause = execution.cause or Cause.EXIT_CODE
+        yield from finish(job, Ending(cause, execution.detail, execution.exit_code, execution.ended_at))
+    elif execution.state is State.GONE:
+        yield from finish(job, GONE)
+
+
+def finish(job: Job, ending: Ending) -> Steps:
+    """Keep the log, the volumes and the results of an attempt, report its end, and then remove its execution."""
+    leave_if_stopping()
+    allocation = job.allocation
+    keep_logs(allocation)
+    with suppress(ExecutorError):  # without its executor it has left nothing
+        executor = executor_of(allocation)
+        if not (
+            volumes_rescued(allocation, executor, job.say) and keep_results(allocation, executor, job.say)
+        ):
+            job.wait()
+            return
+        measure_if_kept(allocation, executor)
+    merge_back(allocation, job.say)
+    SIZES.end(allocation)
+    ending = replace(ending, detail=covers_of(allocation).masked(ending.detail))
+    receipt = yield Ended(**attempt_of(allocation), ending=ending)
+    if not receipt.stored:
+        remove_soon(allocation)
+        return
+    if allocation.workload.fronted or allocation.deployment.desired == Desired.RUN:
+        names.follow(allocation)
+    if on_worker_node() and allocation.workload.results:
+        send(KEEP_RESULTS, allocation.pk, queue=NETWORK)
+    try:
+        remove_unless_kept(allocation, executor_of(allocation))
+    except ExecutorError as error:
+        logger.warning("removing %s: %s; the comparison tries again", allocation.execution_id, error.detail)
+
+
+def remove_soon(allocation: Allocation) -> None:
+    """Have the execution of an instance removed that the site has written off or deleted meanwhile."""
+    send(REMOVE_UNWANTED, queue=node_queue(allocation.node_id))

@@ -1,0 +1,126 @@
+"""The step of a node: it compares what the site wants with what the node knows, and says what to begin. It is pure.
+
+An instance has at most one action at a time, so no two threads ever race for it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+from capabilities.rules.supplies import Holder, Holdings
+from deployments.allocation.rules.assignments import Assignment, Wish
+
+
+class Verb(StrEnum):
+    """What a node does with an instance."""
+
+    PREPARE = "prepare"
+    START = "start"
+    SETTLE = "settle"  # find out which instances of its deployment are up
+    STOP = "stop"
+    COLLECT = "collect"  # store the end of an execution, and remove it
+
+
+VERBS: Final = {
+    Wish.PREPARE: Verb.PREPARE,
+    Wish.START: Verb.START,
+    Wish.RUN: Verb.SETTLE,
+    Wish.STOP: Verb.STOP,
+}
+# Verbs that share threads. A hanging pull therefore never delays a stop.
+LANES: Final = {
+    Verb.PREPARE: Verb.START,
+    Verb.START: Verb.START,
+    Verb.SETTLE: Verb.SETTLE,
+    Verb.STOP: Verb.STOP,
+    Verb.COLLECT: Verb.STOP,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """Something that the node does in one of its threads. Every action may be repeated."""
+
+    verb: Verb
+    assignment: Assignment
+
+    @property
+    def subject(self) -> str:
+        """The instance or the deployment on which it works."""
+        return self.assignment.deployment_id if self.verb is Verb.SETTLE else self.assignment.key
+
+    @property
+    def holder(self) -> Holder:
+        """Whose part of its lane it takes. The jobs of a site must end soon after their lease, so they share one."""
+        return self.assignment.holder[: None if LANES[self.verb] is Verb.START else 1]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeState:
+    """What a node knows. It forgets all of it when its worker ends, and learns the ends again from its executors."""
+
+    limits: Mapping[Verb, int]  # of each lane
+    ended: Set[str] = frozenset()  # executions that have ended, or are gone
+    under_way: Collection[Action] = ()
+    paused: Mapping[tuple[Verb, str], datetime] = field(
+        default_factory=dict
+    )  # until then, by verb and subject
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The actions to begin, those under way that are no longer wanted, and when time alone makes the next one due."""
+
+    begin: Sequence[Action] = ()
+    cancel: Sequence[Action] = ()
+    next_at: datetime | None = None
+
+
+def reconcile_node(assignments: Sequence[Assignment], node: NodeState, now: datetime) -> Step:
+    """Return the next step of a node. Earlier assignments go first, as far as their holders have room."""
+    busy = {action.subject for action in node.under_way}
+    lanes = defaultdict[Verb, Holdings](Holdings)
+    for action in node.under_way:
+        lanes[LANES[action.verb]].add(action.holder)
+    ending = _lowest_ending(assignments, node)
+    begin, later = [], []
+    for assignment in assignments:
+        has_ended = assignment.running and assignment.execution_id in node.ended
+        action = Action(Verb.COLLECT if has_ended else VERBS[assignment.wish], assignment)
+        due_at = now if has_ended else assignment.due_at
+        if due_at is None or action.subject in busy or assignment.key in busy:
+            continue
+        # What it depends on has ended, too. Once that is stored, the site says whose turn it is.
+        lowest = ending.get(assignment.deployment_id, assignment.level)
+        if action.verb is Verb.START and assignment.restarting and lowest < assignment.level:
+            continue
+        due_at = max(due_at, node.paused.get((action.verb, action.subject), due_at))
+        if due_at > now:
+            later.append(due_at)
+        elif (lane := lanes[LANES[action.verb]]).has_room(action.holder, node.limits[LANES[action.verb]]):
+            lane.add(action.holder)
+            busy.add(action.subject)
+            begin.append(action)
+    wanted = {assignment.key for assignment in assignments if assignment.wish in (Wish.PREPARE, Wish.START)}
+    starts = (action for action in node.under_way if LANES[action.verb] is Verb.START)
+    return Step(
+        begin, [action for action in starts if action.subject not in wanted], min(later, default=None)
+    )
+
+
+def _lowest_ending(assignments: Sequence[Assignment], node: NodeState) -> dict[str, int]:
+    """Return for each deployment the lowest level with an execution whose end is known here, and not stored yet."""
+    collected = {action.assignment.execution_id for action in node.under_way if action.verb is Verb.COLLECT}
+    levels: dict[str, int] = {}
+    for assignment in assignments:
+        if assignment.running and (
+            assignment.execution_id in node.ended or assignment.execution_id in collected
+        ):
+            known = levels.get(assignment.deployment_id, assignment.level)
+            levels[assignment.deployment_id] = min(known, assignment.level)
+    return levels

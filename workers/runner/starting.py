@@ -1,0 +1,150 @@
+"""The actions that prepare and start an instance. A second start of an attempt adopts its execution."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from django.db import Error as DatabaseFault
+from django.utils import timezone
+
+from capabilities.rules.full_disk import disk_full
+from deployments.allocation.rules.assignments import Ending, Receipt, Report, Started
+from deployments.allocation.services.recovery import noted_as_running_before, upcoming
+from deployments.models import Allocation
+from deployments.rules.events import EventKind
+from deployments.secret.services import covers_of
+from deployments.services.timeline import record
+from deployments.subnet.services import links_awaited
+from deployments.volume.services import writer_ending
+from deployments.volume.unnamed import VolumeBusy, note_unused
+from workers.executors.base import Cause, Execution, ExecutorError, State
+from workers.executors.registry import executors
+from workers.files.fetching import with_files
+from workers.health.runner import ALARM
+from workers.image.cleaning import with_room
+from workers.runner import names, preparation
+from workers.runner.ending import finish, remove_soon
+from workers.runner.job import Job, Steps, attempt_of
+from workers.runner.request import executor_of, request_of
+from workers.secret.fetching import Awaited, with_secrets
+from workers.volume.services import SIZES, copy_awaited, may_meet_volumes, volume_awaited
+from workers.volume.unnamed import UnnamedVolumes
+
+logger = logging.getLogger(__name__)
+Result = TypeVar("Result")
+
+
+def prepare(job: Job) -> Steps:
+    """Get everything for the next attempt of an instance. A failure is the end of that attempt."""
+    job.allocation = upcoming(job.allocation)
+    if not _waits_for_folder(job) and (report := (yield from _tried(job, preparation.prepare))):
+        yield report
+
+
+def start(job: Job) -> Steps:
+    """Start the attempt of an instance, unless it has to wait."""
+    allocation = job.allocation
+    if allocation.reason == Cause.ENGINE_RESTARTED and (ended := _ended_before(allocation)):
+        job.ended += ended
+        return
+    with_volumes = may_meet_volumes(allocation)
+    # A database must not open files that the one before still writes while it shuts down.
+    other = (writer_ending(allocation) or copy_awaited(allocation)) if with_volumes else ""
+    if other := other or links_awaited(allocation, timezone.now()):
+        job.wait(f"waits until {other}")
+        return
+    if (with_volumes and _waits_for_folder(job)) or not (execution := (yield from _tried(job, _launch))):
+        return
+    receipt = yield Started(
+        **attempt_of(allocation),
+        at=execution.started_at or timezone.now(),
+        address=execution.priv_addr,
+        image_check=execution.image_check,
+        notes=execution.notes,
+        exposed=execution.exposed,
+    )
+    if receipt.refusal:
+        with suppress(ExecutorError):  # the removal kills it anyway
+            executor_of(allocation).kill(allocation.execution_id, Cause.KILLED, receipt.refusal)
+        yield from finish(job, Ending(Cause.START_FAILED, receipt.refusal))
+    elif not receipt.stored:
+        remove_soon(allocation)
+    else:
+        if execution.state is not State.RUNNING:
+            job.ended.append(allocation.execution_id)
+        if allocation.attempt == 1 and with_volumes:
+            note_unused(allocation)
+        names.follow(allocation)
+        if allocation.workload.healthcheck or execution.image_check:
+            ALARM.rows()  # the health checks would otherwise see the new row only at their next look
+
+
+def _ended_before(allocation: Allocation) -> list[str]:
+    """Return the executions that start before this one, and that have ended with the engine without anybody's note."""
+    having, ended = executors(allocation.node.identity.did), []
+    for name, execution_id in noted_as_running_before(allocation):
+        with suppress(ExecutorError):  # the start waits for an engine that is away
+            if name in having and having[name].inspect(execution_id).state in (State.EXITED, State.GONE):
+                ended.append(execution_id)
+    return ended
+
+
+def _waits_for_folder(job: Job) -> bool:
+    """Let the job wait if the folder of one of its volumes is gone."""
+    allocation = job.allocation
+    if gone := volume_awaited(allocation):
+        job.wait(f"waits: {gone}")
+        if allocation.progress != job.progress[:120]:
+            text = f"{allocation} {job.progress}"
+            record(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
+    return bool(gone)
+
+
+def _launch(job: Job) -> Execution:
+    allocation = job.allocation
+    if allocation.workload.volumes:
+        SIZES.make_way(allocation)
+    unnamed = UnnamedVolumes(allocation)
+    request = replace(request_of(job), unnamed=unnamed)
+    request = with_secrets(with_files(request, allocation), allocation)
+    SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
+    if allocation.workload.fronted:
+        names.arrange(allocation.deployment_id)  # the start fails if the front does not get its ports
+    execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
+    # The files that the image has put into a new volume are not charged to the allocation.
+    SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
+    return execution
+
+
+def _tried(job: Job, work: Callable[[Job], Result]) -> Generator[Report, Receipt, Result | None]:
+    """Return the result of a start or a preparation. After a fault, let the instance wait or end, and return None."""
+    try:
+        return work(job)
+    except VolumeBusy as fault:
+        job.wait(f"waits until {fault}")
+        return None
+    except Awaited as fault:
+        job.wait(f"waits for its secrets: {fault}")
+        return None
+    except ExecutorError as fault:
+        error = fault
+    except DatabaseFault:
+        raise  # that is no fault of the instance, so the sweep tries again
+    except Exception as fault:
+        # Another try would fail in the same way, until the deadline hides the reason.
+        logger.exception("starting %s", job.allocation.pk)
+        full = disk_full(fault)
+        unknown = f"the node could not prepare the allocation: {type(fault).__name__}: {fault}"
+        error = ExecutorError(Cause.START_FAILED, full.detail if full else unknown)
+    detail = covers_of(job.allocation).masked(error.detail)
+    logger.info("allocation %s did not start: %s: %s", job.allocation.pk, error.cause, detail)
+    if error.cause is Cause.ENGINE_UNREACHABLE and error.transient and not job.unwanted:
+        job.wait(f"waiting: {detail}")  # the engine may answer again before the deadline
+    else:
+        yield from finish(job, Ending(error.cause, detail))
+    return None

@@ -1,0 +1,243 @@
+"""The runner of a node. Each pass stores all new reports, reads the assignments, and begins the actions that are due.
+
+The actions run side by side in threads, and a pass never waits for one. Only the worker that holds the node's lock has
+a runner at work, so an instance needs no claim.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from functools import cache, partial
+from typing import Final
+from uuid import UUID
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.assignments import Assignment, Ended, Progress, Receipt
+from deployments.allocation.services.assignments import assignments_on
+from deployments.allocation.services.lifecycle import with_all
+from deployments.allocation.services.reports import reports_store
+from deployments.allocation.services.waking import SYNC, wake_nodes
+from deployments.engine.apply import CLEAN_UP
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.services.batches import together_or_apart
+from node.logger.rules.context import request_id
+from node.selectors import local_ids
+from node.wake import node_queue, send
+from node.workers.stopping import STOPPING
+from workers.runner.advancing import Advancer
+from workers.runner.job import Job, attempt_of
+from workers.runner.reconcile import Action, NodeState, Verb, reconcile_node
+from workers.runner.task import Task
+from workers.runtime.threads import Spawn, in_pool
+
+LIMITS: Final = {
+    Verb.START: NUMBERS.starts_at_once,
+    Verb.SETTLE: NUMBERS.steps_at_once,
+    Verb.STOP: NUMBERS.ends_at_once,
+}
+# With more than a few actions under way, a pass waits a moment for the news of half of them: one for all costs less.
+FEW: Final = 6
+GATHER_S: Final = 1.0
+# A pass comes slightly after the time that it waits for, because it reads the clock again.
+LATE_S: Final = 0.02
+
+
+class Runner:
+    """Makes a node do what its site wants. `spawn` does a piece of work in another thread."""
+
+    def __init__(self, node_id: UUID, spawn: Spawn = in_pool) -> None:
+        self.node_id, self._spawn = node_id, spawn
+        self.advance = Advancer(spawn, self._being_removed).advance
+        # All threads use these, under the lock of the bell.
+        self._bell = threading.Condition()
+        self._news = 0
+        self._syncing = False
+        self._ended: set[str] = set()
+        self._paused: list[tuple[Action, datetime]] = []
+        self._requests: dict[str, str] = {}  # by deployment, for the log lines of its actions
+        # Only the thread that makes passes changes these.
+        self._tasks: tuple[Task, ...] = ()
+        self._next_at: datetime | None = None
+        self._alarm_at: datetime | None = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no action is under way."""
+        return not self._tasks
+
+    def assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
+        """Return what the site wants of the node."""
+        return assignments_on(self.node_id, ended, now)
+
+    def has_work(self) -> bool:
+        """Say whether a pass may have something to do."""
+        if self._tasks or self._ended:
+            return True
+        return any(assignment.due_at for assignment in self.assignments((), timezone.now()))
+
+    def note_ends(self, execution_ids: Iterable[str]) -> None:
+        """Note that executions have ended, or are gone."""
+        with self._bell:
+            self._ended.update(execution_ids)
+
+    def retry(self, deployment_ids: Collection[str] | None = None) -> None:
+        """End the pauses of the actions for these deployments, or of all."""
+        with self._bell:
+            self._requests |= dict.fromkeys(deployment_ids or (), request_id())
+            self._paused = [
+                (action, until)
+                for action, until in self._paused
+                if deployment_ids is not None and action.assignment.deployment_id not in deployment_ids
+            ]
+
+    def wake(self) -> None:
+        """Ask for a pass. That costs no message while a task makes passes."""
+        if not self._ring():
+            send(SYNC, queue=node_queue(self.node_id))
+
+    def wake_without_broker(self) -> None:
+        """Have a pass made, although no task may come."""
+        self._spawn(self.sync)
+
+    def sync(self) -> None:
+        """Make passes until no action is under way. If another thread does that already, it gets the news."""
+        with self._bell:
+            if self._ring():
+                return
+            self._syncing = True
+        try:
+            while self._await_news():
+                self.make_pass()
+        except BaseException:
+            self._syncing = False  # the sweep begins again
+            raise
+        self._set_alarm()
+
+    def make_pass(self) -> None:
+        """Store the new reports, close the actions that are done, and begin those that are due."""
+        done = [task for task in self._tasks if task.done]
+        news = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
+        for task in together_or_apart(self._store, news) if news else ():
+            task.give_up_report()
+        self._close(done)
+        self._next_at = None
+        if not STOPPING.is_set():
+            self._begin_due()
+
+    def _ring(self) -> bool:
+        """Tell the thread that makes passes of news. Return False if there is none."""
+        with self._bell:
+            self._news += 1
+            self._bell.notify()
+            return self._syncing
+
+    def _await_news(self) -> bool:
+        """Wait until the next pass is worth it. Return False if nothing is left to wait for."""
+        with self._bell:
+            self._syncing = bool(self._news or self._tasks)
+            if self._syncing:
+                self._bell.wait_for(lambda: self._news, self._seconds_to_next())
+                self._bell.wait_for(lambda: 2 * self._news >= len(self._tasks) - FEW, GATHER_S)
+            self._news = 0
+            return self._syncing
+
+    def _seconds_to_next(self) -> float | None:
+        return max(0.0, (self._next_at - timezone.now()).total_seconds()) + LATE_S if self._next_at else None
+
+    def _set_alarm(self) -> None:
+        """Send a message for the time at which the next action is due, unless the sweep or another one comes first."""
+        after_s, next_at = self._seconds_to_next(), self._next_at
+        if next_at is None or after_s is None or after_s > NUMBERS.sweep_pending_s + LATE_S:
+            return
+        if self._alarm_at is None or not timezone.now() < self._alarm_at <= next_at:
+            self._alarm_at = next_at
+            send(SYNC, queue=node_queue(self.node_id), after_s=after_s)
+
+    def _store(self, tasks: Sequence[Task]) -> None:
+        """Store what these actions say, and let those go on that wait for it."""
+        waiting = {task: task.report for task in tasks if task.report}
+        saying = {task: task.job.progress for task in tasks if task not in waiting}
+        for task, report in waiting.items():
+            task.removing = isinstance(report, Ended)
+        progress = [Progress(**attempt_of(task.job.allocation), text=text) for task, text in saying.items()]
+        receipts = reports_store([*waiting.values(), *progress])
+        for task, text in saying.items():
+            task.stored_progress = text
+        for task, receipt in zip(waiting, receipts, strict=False):
+            task.report, task.stored_progress, task.job.progress = None, "", ""
+            task.job.has_news |= receipt.stored
+            self._spawn(partial(task.context.run, self._go_on, task, receipt))
+
+    def _close(self, done: Sequence[Task]) -> None:
+        """Forget actions that are done, and wake the engine for their deployments."""
+        with self._bell:
+            self._tasks = tuple(task for task in self._tasks if task not in done)
+            for task in done:
+                self._ended.update(task.job.ended)
+                if task.job.pause_s:
+                    self._paused.append((task.action, timezone.now() + timedelta(seconds=task.job.pause_s)))
+                if task.job.pause_s and task.action.verb is Verb.COLLECT:
+                    self._ended.add(task.action.assignment.execution_id)
+        if removed := {task.job.allocation.deployment_id for task in done if task.removing}:
+            # Another process may have ended one, and its clean-up has then found the execution in its network.
+            over = Deployment.objects.filter(pk__in=removed, status__in=states.TERMINAL).order_by()
+            wake_nodes(((self.node_id, key) for key in over.values_list("pk", flat=True)), CLEAN_UP)
+        if news := [task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing]:
+            self._spawn(partial(self.advance, news))
+
+    def _being_removed(self) -> set[str]:
+        """Return the deployments that must not end yet: one that has ended leaves nothing on the machine."""
+        return {task.job.allocation.deployment_id for task in self._tasks if task.removing}
+
+    def _begin_due(self) -> None:
+        now = timezone.now()
+        with self._bell:
+            self._paused = [(action, until) for action, until in self._paused if until > now]
+            paused = {(action.verb, action.subject): until for action, until in self._paused}
+            ended, requests, self._requests = frozenset(self._ended), self._requests, {}
+        assignments = self.assignments(ended, now)
+        under_way = {task.action: task for task in self._tasks}
+        node = NodeState(limits=LIMITS, ended=ended, under_way=under_way, paused=paused)
+        step = reconcile_node(assignments, node, now)
+        for action in step.cancel:
+            under_way[action].job.unwanted = True
+        tasks = _tasks_for(step.begin, self._ring, requests)
+        collected = {action.assignment.execution_id for action in step.begin if action.verb is Verb.COLLECT}
+        with self._bell:
+            self._ended -= collected | ended.difference(assignment.execution_id for assignment in assignments)
+            self._tasks, self._next_at = (*self._tasks, *tasks), step.next_at
+        for task in tasks:
+            self._spawn(partial(task.context.run, self._go_on, task, None))
+
+    def _go_on(self, task: Task, receipt: Receipt | None) -> None:
+        task.go_on(receipt)
+        self._ring()
+
+
+def _tasks_for(
+    actions: Sequence[Action], ring: Callable[[], object], requests: Mapping[str, str]
+) -> list[Task]:
+    """Return a task for each action whose instance is still in the same attempt."""
+    unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
+    rows = with_all(unended).in_bulk([action.assignment.key for action in actions]) if actions else {}
+    return [
+        Task(action, Job(row, ring, progress=row.progress), requests.get(row.deployment_id, ""))
+        for action in actions
+        if (row := rows.get(action.assignment.key)) and row.execution_id == action.assignment.execution_id
+    ]
+
+
+@cache
+def runner_of(node_id: UUID) -> Runner:
+    """Return the runner of a node in this process."""
+    return Runner(node_id)
+
+
+def local_runner() -> Runner:
+    """Return the runner of the node for which this process acts."""
+    return runner_of(local_ids()[0])

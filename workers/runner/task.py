@@ -1,0 +1,73 @@
+"""An action under way: it runs in a thread until it has a report, and goes on when a pass has stored that."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from contextvars import Context
+from typing import Final
+
+from deployments.allocation.rules.assignments import Receipt, Report
+from deployments.tracing import following
+from node.logger.rules.context import bind
+from node.workers.stopping import Interrupted, leave_if_stopping
+from workers.runner import ending, readiness, starting
+from workers.runner.job import Job, Steps
+from workers.runner.reconcile import Action, Verb
+
+logger = logging.getLogger(__name__)
+ACTIONS: Final[Mapping[Verb, Callable[[Job], Steps | None]]] = {
+    Verb.PREPARE: starting.prepare,
+    Verb.START: starting.start,
+    Verb.SETTLE: readiness.settle,
+    Verb.STOP: ending.stop,
+    Verb.COLLECT: ending.collect,
+}
+
+
+class Task:
+    """Either a thread works on it, or its `report` waits for a pass, or it is `done`."""
+
+    def __init__(self, action: Action, job: Job, request: str) -> None:
+        self.action, self.job = action, job
+        self.context = Context()  # its log ids and its span outlast the change of threads
+        self.report: Report | None = None
+        self.done = False
+        self.stored_progress = job.progress
+        self.removing = False  # its end is stored, and its execution is still there
+        self._steps = self._traced(request)
+
+    def __str__(self) -> str:
+        return f"{self.action.verb} of {self.action.subject}"
+
+    def go_on(self, receipt: Receipt | None) -> None:
+        """Work until the next report, or to the end. After a fault, the sweep has the action repeated."""
+        try:
+            self.report = next(self._steps) if receipt is None else self._steps.send(receipt)
+            return
+        except StopIteration:
+            pass
+        except Interrupted:
+            self.job.wait()
+        except Exception:
+            logger.exception("%s", self)
+            self.job.wait(self.job.progress)
+        self.done = True
+
+    def give_up_report(self) -> None:
+        """Drop what the site cannot store. The action is repeated if it has waited for that."""
+        self.stored_progress = self.job.progress
+        if self.report is not None:
+            self.context.run(self._steps.close)
+            self.job.wait(self.job.progress)
+            self.report, self.removing, self.done = None, False, True
+            self.job.ring()
+
+    def _traced(self, request: str) -> Steps:
+        allocation = self.job.allocation
+        with (
+            bind(request=request, allocation=allocation.public_id, deployment=allocation.deployment_id),
+            following(f"allocation_{self.action.verb}", allocation.deployment_id),
+        ):
+            leave_if_stopping()
+            yield from ACTIONS[self.action.verb](self.job) or ()
