@@ -17,8 +17,9 @@ import docker
 
 from bench.result import Result
 from bench.site import BenchSite
+from deployments.ensemble.workload.model import Workload
 from tests.support import guest
-from workers.executors.base import ExecutionRequest
+from workers.executors.order import ExecutionRequest
 from workers.executors.vm.guest import qemu
 from workers.executors.vm.image import REFERENCE
 from workers.probes.kvm import group_of_kvm
@@ -97,7 +98,7 @@ class Guests:
             node_did="",
             owner_did="",
             type="service",
-            params=params,
+            workload=Workload.of(params),
             cpu_centicores=200,
             ram_bytes=RAM_BYTES,
             disk_bytes=0,

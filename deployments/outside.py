@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
+from deployments.ensemble.workload.model import Workload
 from deployments.formats.entries import Entry
 from deployments.formats.repository import Repository
 from deployments.logs.cursor import Cursor
@@ -232,7 +233,7 @@ class Outside:
     # Stores the files of a Git repository for an owner, from the owner's DID.
     repository: Callable[[str, Repository], Fetched] | None = None
     # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.
-    digest: Callable[[Mapping[str, Any]], str] | None = None
+    digest: Callable[[Workload], str] | None = None
     # Returns what lies in a folder of the backup of a volume, for the identity with this id. Raises Refusal.
     backed_up: Callable[[Snapshot, str, int], list[BackedUp]] | None = None
 

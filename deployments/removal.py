@@ -94,7 +94,7 @@ def _mark(keys: list[str], actor: str) -> int:
 
 def tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
     """Return the tombstone of an allocation, not yet stored."""
-    params = allocation.workload.execution.params
+    workload = allocation.workload
     return AllocationTombstone(
         allocation_id=allocation.public_id if allocation.current else allocation.instance_id,
         deployment_id=allocation.deployment_id,
@@ -103,7 +103,7 @@ def tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
         owner_did=allocation.owner.did,
         node_name=allocation.node.name,
         executor=allocation.executor,
-        image=str(params.get("image") or ""),
+        image=workload.image,
         status=allocation.status,
         reason=allocation.reason,
         exit_code=allocation.exit_code,

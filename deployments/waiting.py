@@ -10,7 +10,7 @@ from django.db.models import Q
 from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import AllocationSpec, Ensemble
-from deployments.ensemble.secrets import variables_with
+from deployments.ensemble.secrets import with_variables
 from deployments.models import Allocation, Array, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.versions import only
@@ -93,7 +93,7 @@ def _for_command(schedule: Schedule, ensemble: Ensemble) -> Ensemble:
         ensemble, [name for name, spec in ensemble.allocations.items() if service in (name, spec.service)]
     )
     specs = {
-        name: spec.with_params({**spec.execution.params, **variables_with(spec.execution.params, more)})
+        name: replace(spec, workload=with_variables(spec.workload, more))
         for name, spec in own.allocations.items()
     }
     return replace(own, allocations=specs)

@@ -19,8 +19,8 @@ from pathlib import Path
 import yaml
 
 from deployments.ensemble import units
-from deployments.ensemble.members.container import SIZES
 from deployments.ensemble.problems import Problem
+from deployments.ensemble.workload.forms import SIZES
 from deployments.translate import Translation, translate
 from dmsweb.cli.files.compose import contents, lister, reader
 from dmsweb.cli.files.luggage import Luggage

@@ -28,7 +28,7 @@ def images(file: Path) -> dict[str, set[int]]:
     found: dict[str, set[int]] = {}
     users = {}
     for name, allocation in done.ensemble.allocations.items():
-        users[name] = str(allocation.execution.params["image"])
+        users[name] = str(allocation.workload.document()["image"])
         found.setdefault(users[name], set())
     for node in done.ensemble.nodes.values():
         for port in node.ports:

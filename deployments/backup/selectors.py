@@ -49,7 +49,7 @@ def writers_to(volume: Volume) -> list[Writer]:
 def _writers(volume: Volume, keys: list[str]) -> Iterator[Writer]:
     rows = Allocation.objects.filter(pk__in=keys, node=volume.node_id).select_related("deployment")
     for row in rows.order_by("pk"):
-        items = [one for one in row.workload.volumes if one.folder == volume.name]
+        items = [one for one in row.declared.volumes if one.folder == volume.name]
         # Only the node that has an unnamed volume lists it among the allocation's.
         paths = (
             [one.mount_destination for one in items if not one.read_only] if items else [volume.destination]
@@ -72,7 +72,7 @@ def volumes_written_by(allocations: Sequence[Allocation]) -> list[Volume]:
     """Return the whole volumes to which allocations may write, or did before they ended."""
     found = Q(pk__in=[])
     for row in allocations:
-        names = [one.folder for one in row.workload.volumes if not one.read_only]
+        names = [one.folder for one in row.declared.volumes if not one.read_only]
         unnamed = Q(last_allocation=row.pk) & ~Q(deployment_name="")
         found |= Q(node=row.node_id, owner=row.owner_id) & (Q(name__in=names) | unnamed)
     return list(

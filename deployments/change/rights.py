@@ -14,9 +14,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import bound_to
 from deployments.change.rules.reach import Kind, Thing, images_of, open_to_all, reach_of, unclear
-from deployments.ensemble.members.container import bundles_of
 from deployments.ensemble.model import Ensemble
-from deployments.ensemble.secrets import LOGIN
 from deployments.files.services import demand_bundles, store_of, store_with
 from deployments.models import Deployment
 from deployments.secret.rules.registries import host_in, registry_of
@@ -47,7 +45,7 @@ def files_hand_over(deployment: Deployment, author: Identity, ensemble: Ensemble
 
 
 def _bundles(ensemble: Ensemble) -> set[str]:
-    return {digest for spec in ensemble.allocations.values() for digest in bundles_of(spec.execution.params)}
+    return {digest for spec in ensemble.allocations.values() for digest in spec.workload.bundles}
 
 
 class Bounds:
@@ -91,13 +89,12 @@ class Bounds:
         """Take back the logins that the site has added for official images, which need none."""
         allocations = dict(completed.allocations)
         for name, spec in completed.allocations.items():
-            params = dict(spec.execution.params)
-            if LOGIN in written.allocations[name].execution.params or not params.pop(LOGIN, None):
+            if written.allocations[name].workload.registry_login or not spec.workload.registry_login:
                 continue
             alone = reach_of(replace(completed, allocations={name: spec}), self._dockerfile)
             new = any(thing.kind is Kind.LOGIN and thing not in self._given for thing in alone)
             if new and all(map(open_to_all, images_of(spec, self._dockerfile))):
-                allocations[name] = replace(spec, execution=replace(spec.execution, params=params))
+                allocations[name] = replace(spec, workload=replace(spec.workload, registry_login=None))
         return replace(completed, allocations=allocations)
 
     def _free(self, thing: Thing) -> bool:
@@ -130,7 +127,7 @@ class Bounds:
         if registry_of(image.name) in {host_in(name) for name in usable_by(self._owner).found}:
             return True
         specs = (spec for one in self._others for spec in one.allocations.values())
-        private = (spec for spec in specs if spec.execution.params.get(LOGIN))
+        private = (spec for spec in specs if spec.workload.registry_login)
         return any(image in images_of(spec, self._dockerfile) for spec in private)
 
     def _unnamed(self, ensemble: Ensemble) -> Iterator[tuple[str, str]]:

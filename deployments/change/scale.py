@@ -12,7 +12,7 @@ from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
 from deployments.engine.update.changes import refuse_change
 from deployments.ensemble import Parsed, parse
-from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
+from deployments.ensemble.copies import copy_named, names_adopted, services_of
 from deployments.ensemble.groups import groups_of, ranked
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.problems import suggest
@@ -68,7 +68,7 @@ def _refuse_paused(deployment: Deployment) -> None:
 def _service(deployment: Deployment, written: Ensemble, name: str) -> AllocationSpec:
     """Return a service by its name, or by the one that it has in a compose file."""
     specs = written.allocations
-    called = (spec for spec in specs.values() if name in spec.execution.params.get(ALIASES, ()))
+    called = (spec for spec in specs.values() if name in spec.workload.network_aliases)
     if any(spec.copy_of and name in (spec.copy_of, spec.name) for spec in specs.values()):
         raise _by_hand(deployment)
     found = [specs[name]] if name in specs else list(called)

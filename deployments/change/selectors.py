@@ -20,8 +20,9 @@ from capabilities.services import bound_to
 from deployments.change.rules.difference import Difference, Item, difference
 from deployments.change.rules.standing import Standing, standing
 from deployments.content.files import files_changed
-from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
 from deployments.ensemble.model import Ensemble
+from deployments.ensemble.workload.build import BUILD, CONTEXT
+from deployments.ensemble.workload.files import BUNDLE, FILES
 from deployments.models import DOCUMENTS, Deployment, Update, Version
 from deployments.rules import states
 from deployments.rules.states import GOING_BACK, UpdateState

@@ -38,7 +38,7 @@ def external_rows(call: Call, executor: str = "") -> QuerySet[ForeignContainer]:
 def own_item(row: Allocation) -> ContainerItem:
     """Return the item of the response for a container that the node started."""
     granted = row.resources
-    params = row.workload.execution.params
+    workload = row.workload
     return ContainerItem(
         execution_id=row.execution_id,
         container_name=container_name(row),
@@ -46,7 +46,7 @@ def own_item(row: Allocation) -> ContainerItem:
         running=row.status == Allocation.Status.RUNNING,
         state=row.status,
         execution_type=row.executor,
-        image=str(params.get("image") or ""),
+        image=workload.image,
         ensemble_id=row.deployment_id,
         deployment=row.deployment.name,
         allocation_id=row.public_id,

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Any
 
 from deployments.content.files import Comparison
 from deployments.ensemble.graph import starts_sooner
-from deployments.ensemble.members.container import BUNDLE, FILES, KEEP, KEEPING
 from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.versions import content_of
 from deployments.translate.grouping import NODE
 from deployments.translate.naming import mentions
@@ -21,7 +20,7 @@ from deployments.translate.naming import mentions
 
 def is_earlier(spec: AllocationSpec) -> bool:
     """Say whether an allocation of a translated file has the earlier form."""
-    return KEEP not in spec.execution.params
+    return spec.workload.keep_container is None
 
 
 def in_earlier_form(ensemble: Ensemble, before: Ensemble) -> Ensemble:
@@ -33,7 +32,7 @@ def in_earlier_form(ensemble: Ensemble, before: Ensemble) -> Ensemble:
 
     def same(name: str) -> bool:
         new, old = ensemble.allocations[name], before.allocations.get(name)
-        if old is None or not is_earlier(old) or is_earlier(new) or _plain(new, new) != _plain(old, new):
+        if old is None or not is_earlier(old) or is_earlier(new) or not _alike(new, old):
             return False
         # Only the first copy had the public number.
         pairs = zip(ports.get(name, ()), had.get(name, ()), strict=False)
@@ -43,7 +42,7 @@ def in_earlier_form(ensemble: Ensemble, before: Ensemble) -> Ensemble:
 
     kept = {name for names in services.values() if all(map(same, names)) for name in names}
     allocations = {
-        name: replace(spec.with_params(_without(spec, before.allocations[name])), copy_of="")
+        name: replace(spec, workload=_written_as(spec, before.allocations[name]), copy_of="")
         if name in kept
         else spec
         for name, spec in ensemble.allocations.items()
@@ -64,29 +63,28 @@ def adds_only_conditions(ensemble: Ensemble, before: Ensemble) -> bool:
     return not sooner and replace(ensemble, allocations=plain) == before
 
 
-def with_earlier_files(new: AllocationSpec, old: AllocationSpec, files: Comparison) -> dict[str, Any] | None:
+def with_earlier_files(new: AllocationSpec, old: AllocationSpec, files: Comparison) -> Workload | None:
     """Return the execution with the texts of `old` in place of bundles, if the service differs only in that."""
-    had, wanted = (spec.execution.params.get(FILES) or () for spec in (old, new))
-    if not is_earlier(old) or all(BUNDLE in file for file in had):
+    had, wanted = (spec.workload.files for spec in (old, new))
+    if not is_earlier(old) or all(file.bundle for file in had):
         return None
-    params = {**new.execution.params, FILES: had}
-    same = _plain(new.with_params(params), new) == _plain(old, new) and files.has_texts(wanted, had)
-    return params if same else None
+    workload = replace(new.workload, files=had)
+    same = _alike(replace(new, workload=workload), old) and files.has_texts(wanted, had)
+    return workload if same else None
 
 
-def _later(spec: AllocationSpec) -> set[str]:
-    """Return the members of an execution that the earlier release wrote differently."""
-    return {*KEEPING, *(["network_aliases"] if spec.copy_of else [])}
+def _alike(new: AllocationSpec, old: AllocationSpec) -> bool:
+    return content_of(replace(new, workload=_written_as(new, old))) == content_of(old)
 
 
-def _plain(spec: AllocationSpec, new: AllocationSpec) -> dict[str, Any]:
-    params = {key: value for key, value in spec.execution.params.items() if key not in _later(new)}
-    return content_of(spec.with_params(params))
-
-
-def _without(new: AllocationSpec, old: AllocationSpec) -> dict[str, Any]:
-    params = {key: value for key, value in new.execution.params.items() if key not in _later(new)}
-    return params | {key: value for key, value in old.execution.params.items() if key in _later(new)}
+def _written_as(new: AllocationSpec, old: AllocationSpec) -> Workload:
+    """Return the workload of `new`, with those members of `old` that the earlier release wrote differently."""
+    return replace(
+        new.workload,
+        keep_container=old.workload.keep_container,
+        unnamed_volumes=old.workload.unnamed_volumes,
+        network_aliases=(old if new.copy_of else new).workload.network_aliases,
+    )
 
 
 def _ports(ensemble: Ensemble) -> dict[str, list[PortSpec]]:
@@ -126,7 +124,7 @@ def _ties(allocations: Mapping[str, AllocationSpec]) -> Iterator[tuple[str, str]
     called = {word: name for name, spec in allocations.items() for word in (spec.service, spec.dns_name)}
     users: dict[str, str] = {}
     for name, spec in allocations.items():
-        texts = [str(one) for key in ("environment", "cmd") for one in spec.execution.params.get(key) or ()]
+        texts = [*spec.workload.environment, *spec.workload.cmd]
         named = [called[word] for word in mentions(texts) & called.keys()]
         sharing = [users.setdefault(volume.src, name) for volume in spec.volumes]
         yield from ((name, other) for other in (*spec.depends_on, *named, *sharing, called[spec.service]))

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from functools import cache
-from typing import Any, Final
+from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import dockerfile_of
-from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
+from deployments.ensemble.workload.files import File
+from deployments.ensemble.workload.model import Workload
 from deployments.files.services import ignored_by_build, origin_of, store_with
 from deployments.formats.bundle import digest_of, pieces
 from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, text_of, with_links
@@ -18,7 +19,7 @@ from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, text
 GIT: Final = b".git"
 NAMED_MAX: Final = 3
 # Translated texts have one of these, unless the compose file asks for another.
-USUAL_MODES: Final = (None, "0444", "0755")
+USUAL_MODES: Final = ("", "0444", "0755")
 
 
 class Comparison:
@@ -28,47 +29,45 @@ class Comparison:
         self._owner = owner
         self._same = cache(self._compared)
 
-    def adopted(self, params: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
+    def adopted(self, workload: Workload, before: Workload) -> Workload:
         """Return an execution with the bundles of the one `before` in place of those with the same content."""
-        found = dict(params)
-        had = {file["path"]: file[BUNDLE] for file in before.get(FILES) or () if file.get(BUNDLE)}
-        if had and params.get(FILES):
-            found[FILES] = [
-                file | {BUNDLE: had[file["path"]]}
-                if self._same(had.get(file["path"]), file.get(BUNDLE), None)
-                else file
-                for file in params[FILES]
-            ]
-        build, built = params.get(BUILD) or {}, before.get(BUILD) or {}
-        path = dockerfile_of(build)
-        if path == dockerfile_of(built) and self._same(built.get(CONTEXT), build.get(CONTEXT), path):
-            found[BUILD] = {**build, CONTEXT: built[CONTEXT]}
-        return found
+        had = {file.path: file.bundle for file in before.files}
+        files = (
+            replace(file, bundle=had[file.path])
+            if self._same(had.get(file.path), file.bundle, None)
+            else file
+            for file in workload.files
+        )
+        build, built = workload.build, before.build
+        if (
+            build
+            and built
+            and build.path == built.path
+            and self._same(built.context, build.context, build.path)
+        ):
+            build = replace(build, context=built.context)
+        return replace(workload, files=tuple(files), build=build)
 
-    def has_texts(self, files: Sequence[Mapping[str, Any]], before: Sequence[Mapping[str, Any]]) -> bool:
+    def has_texts(self, files: Sequence[File], before: Sequence[File]) -> bool:
         """Say whether files have the content of those `before`, where some bundles were texts of the ensemble."""
-        bundles = {file["path"] for file in before if BUNDLE in file}
+        bundles = {file.path for file in before if file.bundle}
         try:
             return self._contents(files, bundles) == self._contents(before, bundles)
         except Refusal:
             return False
 
-    def _contents(self, files: Sequence[Mapping[str, Any]], bundles: Collection[str]) -> dict[str, object]:
+    def _contents(self, files: Sequence[File], bundles: Collection[str]) -> dict[str, object]:
         """Return what tells each file from another. The bundles at the places `bundles` are not opened."""
         found: dict[str, object] = {}
         for file in files:
-            place = file["path"]
-            if BUNDLE in file and place not in bundles:
+            place = file.path
+            if file.bundle and place not in bundles:
                 # Only a bundle of a single file begins with a file.
-                for number, entry in enumerate(store_with(self._owner, file[BUNDLE]).entries(file[BUNDLE])):
+                for number, entry in enumerate(store_with(self._owner, file.bundle).entries(file.bundle)):
                     if entry.type != FOLDER:
                         found[f"{place}/{text_of(entry.path)}" if number else place] = entry.chunks
-            elif (
-                "content" in file
-                and file.get("mode") in USUAL_MODES
-                and file.keys().isdisjoint(("uid", "gid"))
-            ):
-                found[place] = tuple(map(digest_of, pieces([file["content"].encode()])))
+            elif file.content is not None and file.mode in USUAL_MODES and not (file.uid or file.gid):
+                found[place] = tuple(map(digest_of, pieces([file.content.encode()])))
             else:
                 found[place] = file
         return found

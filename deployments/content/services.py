@@ -23,9 +23,8 @@ from deployments.content.earlier import (
 )
 from deployments.content.files import Comparison
 from deployments.content.tags import Tags, follows_tag, has_tag, with_pin
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec
-from deployments.ensemble.secrets import LOGIN, secrets_of
+from deployments.ensemble.secrets import secrets_of
 from deployments.image.rules import Ran
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.states import Desired
@@ -154,15 +153,16 @@ class Revision:
         return replace(spec, revision=self.token)
 
     def _adopted(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
-        had = old.execution.params
-        params = self._files.adopted(spec.execution.params, had)
+        had = old.workload
+        workload = self._files.adopted(spec.workload, had)
         if source.startswith(HEAD) and self._counts is not Counts.EARLIER_IMAGE:
-            params = (
-                with_earlier_files(spec.with_params(with_pin(params, had, source)), old, self._files)
-                or params
+            workload = (
+                with_earlier_files(replace(spec, workload=with_pin(workload, had, source)), old, self._files)
+                or workload
             )
-        return spec.with_params(
-            params if self._counts is Counts.EARLIER_IMAGE else with_pin(params, had, source)
+        return replace(
+            spec,
+            workload=workload if self._counts is Counts.EARLIER_IMAGE else with_pin(workload, had, source),
         )
 
     def _compared(self, spec: AllocationSpec, given: AllocationSpec, old: AllocationSpec | None) -> Compared:
@@ -201,9 +201,9 @@ class Revision:
 
 def _with_login(spec: AllocationSpec, of: AllocationSpec | None) -> AllocationSpec:
     """Return an allocation with the registry login of another one, or without any."""
-    params = {key: value for key, value in spec.execution.params.items() if key != LOGIN}
-    login = of.execution.params.get(LOGIN) if of else None
-    return spec.with_params(params | ({LOGIN: login} if login else {}))
+    return replace(
+        spec, workload=replace(spec.workload, registry_login=of.workload.registry_login if of else None)
+    )
 
 
 def _like_other_copies(
@@ -214,10 +214,8 @@ def _like_other_copies(
     found = {}
     for name, spec in specs.items():
         if name not in before.allocations and spec.revision == token and (other := staying.get(spec.service)):
-            image = {key: value for key, value in other.execution.params.items() if key in ("image", BUILD)}
-            found[name] = replace(
-                spec.with_params({**spec.execution.params, **image}), revision=other.revision
-            )
+            workload = replace(spec.workload, image=other.workload.image, build=other.workload.build)
+            found[name] = replace(spec, workload=workload, revision=other.revision)
     return found
 
 

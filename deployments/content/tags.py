@@ -7,54 +7,55 @@ build `pull` with an argument that gives its image another name.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
 
 from capabilities.connections import disconnect
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import AllocationSpec
 from deployments.ensemble.names import is_image
-from deployments.ensemble.secrets import LOGIN, filled, named_in
+from deployments.ensemble.secrets import filled, named_in
+from deployments.ensemble.workload.build import Build
+from deployments.ensemble.workload.model import Workload
 from deployments.image.rules import ALWAYS, BUILT, ID, NEVER, OWN, PULLED, Ran
 from deployments.outside import OUTSIDE
-from deployments.secret.rules.registries import HUB, registry_of
+from deployments.secret.rules.registries import HUB, login_for, registry_of
 from deployments.secret.services import registries_of, values_of
 
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
 
-def with_pin(params: Mapping[str, Any], before: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+def with_pin(workload: Workload, before: Workload, source: str) -> Workload:
     """Return an execution with the pin of the one `before`, if that is for the same image.
 
     `source` is the text of that version. A digest in there is its author's, who may remove it.
     """
-    if build := params.get(BUILD):
-        token = ((before.get(BUILD) or {}).get("args") or {}).get(PULLED)
-        return (
-            {**params, BUILD: before[BUILD]} if token and _pulling(build, token) == before[BUILD] else params
-        )
-    name, _, digest = str(before.get("image") or "").partition("@")
-    pinned = digest and name == params.get("image") and digest not in source
-    return {**params, "image": before["image"]} if pinned else params
+    if workload.build:
+        token = before.build.args.get(PULLED) if before.build else ""
+        pulled = token and _pulling(workload.build, token) == before.build
+        return replace(workload, build=before.build) if pulled else workload
+    name, _, digest = before.image.partition("@")
+    pinned = digest and name == workload.image and digest not in source
+    return replace(workload, image=before.image) if pinned else workload
 
 
-def _pulling(build: Mapping[str, Any], token: str) -> dict[str, Any]:
-    return {**build, "pull": True, "args": {**(build.get("args") or {}), PULLED: token}}
+def _pulling(build: Build, token: str) -> Build:
+    return replace(build, pull=True, args={**build.args, PULLED: token})
 
 
 def follows_tag(spec: AllocationSpec) -> bool:
     """Say whether an allocation asks for the newest image whenever it gets a new instance."""
-    return spec.execution.params.get("pull_policy") == ALWAYS
+    return spec.workload.pull_policy == ALWAYS
 
 
 def has_tag(spec: AllocationSpec) -> bool:
     """Say whether a registry may have another image for an allocation as its author wrote it."""
-    params = spec.execution.params
-    image = str(params.get("image") or "")
+    workload = spec.workload
+    image = workload.image
     fixed = "@" in image or image.startswith((OWN, BUILT)) or ID.fullmatch(image)
-    return spec.executor == "docker" and params.get("pull_policy") != NEVER and (BUILD in params or not fixed)
+    return spec.executor == "docker" and workload.pull_policy != NEVER and bool(workload.build or not fixed)
 
 
 class Tags:
@@ -67,21 +68,21 @@ class Tags:
 
     def pinned(self, spec: AllocationSpec) -> AllocationSpec:
         """Return the allocation with the image that its tag names now, or with a build that asks for its bases."""
-        params = spec.execution.params
-        if build := params.get(BUILD):
-            return spec.with_params({**params, BUILD: _pulling(build, self._token)})
-        name = str(params["image"]).partition("@")[0]
-        return spec.with_params({**params, "image": f"{name}@{self._digest(spec, name)}"})
+        workload = spec.workload
+        if build := workload.build:
+            return replace(spec, workload=replace(workload, build=_pulling(build, self._token)))
+        name = workload.image.partition("@")[0]
+        return replace(spec, workload=replace(workload, image=f"{name}@{self._digest(spec, name)}"))
 
     def moved(self, spec: AllocationSpec, images: Sequence[Ran]) -> list[str]:
         """Say why the `images` of an allocation's instances are not the newest; nothing if they are."""
-        params = spec.execution.params
-        name, _, pin = str(params["image"]).partition("@")
-        if pin and BUILD not in params:
-            images = [Ran(pin, (params["image"],))]
+        workload = spec.workload
+        name, _, pin = workload.image.partition("@")
+        if pin and not workload.build:
+            images = [Ran(pin, (workload.image,))]
         # Another site has named the bases, and must not make this one ask any host.
-        hosts = {HUB, *registries_of(self._owner, params)}
-        had = [one.digests if BUILD in params else {name: one.digests.get(name, set())} for one in images]
+        hosts = {HUB, *registries_of(self._owner, workload)}
+        had = [one.digests if workload.build else {name: one.digests.get(name, set())} for one in images]
         if not images or not all(is_image(tag) and registry_of(tag) in hosts for one in had for tag in one):
             return ["it is not known which images it has of its registry"]
         moved = {tag for one in had for tag in one if self._digest(spec, tag) not in one[tag]}
@@ -93,13 +94,9 @@ class Tags:
         return self._digests[tag]
 
     def _ask(self, spec: AllocationSpec, tag: str) -> str:
-        params, asked = spec.execution.params, dict[str, Any](image=tag)
-        login = params.get(LOGIN)
-        if login and registry_of(tag) == (login.get("registry") or registry_of(str(params["image"]))):
-            asked[LOGIN] = login
-            asked = filled(
-                asked, {key: one.data for key, one in values_of(self._owner, named_in(asked)).items()}
-            )
+        asked = Workload(image=tag, registry_login=login_for(spec.workload, tag))
+        if names := named_in(asked):
+            asked = filled(asked, {name: value.data for name, value in values_of(self._owner, names).items()})
         disconnect()
         try:
             if OUTSIDE.digest is None or not DIGEST.fullmatch(digest := OUTSIDE.digest(asked)):

@@ -22,7 +22,6 @@ from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
 from deployments.engine.subjects import Machine
 from deployments.engine.update import moves
-from deployments.ensemble.members.networks import IN_NETWORKS
 from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.services.choice import offer_of, priced_of, round_decide
@@ -183,9 +182,7 @@ class Bidder:
         # Other sites have to commit first, and this node can use that time.
         here = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
         for executor in {
-            row.executor
-            for row in here
-            if not {"network_mode", IN_NETWORKS} & row.workload.execution.params.keys()
+            row.executor for row in here if not (row.workload.network_mode or row.workload.in_networks)
         }:
             wake(PREPARE_NETWORK, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
         return None

@@ -9,12 +9,13 @@ from deployments.ensemble import limits
 from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields
-from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
-from deployments.ensemble.members.networks import IN_NETWORKS, Network, attachments_of
-from deployments.ensemble.model import COMPLETED, HOST_NETWORK, Ensemble, NodeSpec, PortSpec
+from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.standby import data_warning, standby_name
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
+from deployments.ensemble.workload.machine import RAM_MIN_BYTES, first_disk_bytes
+from deployments.ensemble.workload.networks import IN_NETWORKS, Network
+from deployments.ensemble.workload.options import HOST
 from node.machine.rules.binding import Listeners
 
 
@@ -139,7 +140,7 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
                 f"allocation {port.allocation} has no network of its own, and so no port",
                 f"write `allocation: {spec.network_of}`" if spec.network_of else "leave the port out",
             )
-        elif spec is not None and attachments_of(spec.execution.params)[0].network.internal:
+        elif spec is not None and spec.workload.attachments[0].network.internal:
             said = f"all networks of allocation {port.allocation} are internal, so no public port reaches it"
             report.error(path, mark, said, "add a network that is not internal, or leave the port out")
         first = listeners.add(port.public, port.protocol, port.address, index)
@@ -184,7 +185,7 @@ def _networks(ensemble: Ensemble, report: Report, places: Places) -> None:
                 f"{name} has no address of its own that a check could reach",
                 "use type command, which runs inside",
             )
-        if ensemble.sealed and spec.execution.params.get("network_mode") == HOST_NETWORK:
+        if ensemble.sealed and spec.workload.network_mode == HOST:
             report.error(
                 join(join(join("allocations", name), "execution"), "network_mode"),
                 places.mark("allocations", name, "execution", "network_mode"),
@@ -212,9 +213,9 @@ def _separate_networks(ensemble: Ensemble, report: Report, places: Places) -> No
             path = join(join(join("allocations", name), "execution"), IN_NETWORKS)
             report.error(path, places.mark("allocations", name, "execution", IN_NETWORKS), message, hint)
 
-        if spec.executor not in ("docker", "vm") or spec.execution.params.get("network_mode"):
+        if spec.executor not in ("docker", "vm") or spec.workload.network_mode:
             continue
-        for place in attachments_of(spec.execution.params):
+        for place in spec.workload.attachments:
             network = place.network
             if network.name not in first and len(first) == limits.NETWORKS.most:
                 error(limits.NETWORKS.exceeded, "join some of them, or split the ensemble")
@@ -254,8 +255,12 @@ def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:
 
         if 0 < spec.resources.ram_bytes < RAM_MIN_BYTES:
             error("resources", "a virtual machine needs more memory", f"at least {RAM_MIN_BYTES >> 20}MiB")
-        params, disk_bytes = spec.execution.params, spec.resources.disk_bytes
-        if params.get(DISKS) and disk_bytes and first_disk_bytes(disk_bytes, params) < (IMAGE in params):
+        workload, disk_bytes = spec.workload, spec.resources.disk_bytes
+        if (
+            workload.disks
+            and disk_bytes
+            and first_disk_bytes(disk_bytes, workload.disks) < bool(workload.image)
+        ):
             error(
                 "resources",
                 "its disks are larger than its `disk.size`",
@@ -272,7 +277,7 @@ def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:
             port = http_endpoint(*asked, own_names(name, spec.dns_name)).port
         except EndpointFault:
             continue  # reported already
-        if (name, port) not in published and port not in (params.get("expose") or ()):
+        if (name, port) not in published and port not in (workload.expose):
             error("healthcheck", f"port {port} of {name} is closed", f"write `expose: [{port}]`")
 
 

@@ -15,7 +15,6 @@ from typing import Final
 
 from deployments.ensemble.groups import ranked
 from deployments.ensemble.model import (
-    SHARED_NETWORK,
     START_FIRST,
     AllocationSpec,
     AllocationType,
@@ -26,8 +25,8 @@ from deployments.ensemble.model import (
 )
 from deployments.ensemble.names import numbered, unnumbered
 from deployments.ensemble.problems import Problem, join
+from deployments.ensemble.workload.options import SHARED_NETWORK
 
-ALIASES: Final = "network_aliases"
 SHARE_OR_SPREAD: Final = (
     "if they get along with that, write `shared: true` for the volume; or spread them over machines"
 )
@@ -130,18 +129,17 @@ def _written_alone(spec: AllocationSpec) -> set[str]:
 
 def copy_named(spec: AllocationSpec, name: str) -> AllocationSpec:
     """Return the copy `name` of a service, given the service or any other of its copies."""
-    service, params = spec.service, dict(spec.execution.params)
-    aliases = list(params.pop(ALIASES, ()))
+    service, aliases = spec.service, spec.workload.network_aliases
     dns_name = spec.dns_name
     if spec.name != service:
         dns_name = service if dns_name == spec.name else unnumbered(dns_name)
-        aliases = aliases[1:] if aliases[:1] == [dns_name] else aliases
+        aliases = aliases[1:] if aliases[:1] == (dns_name,) else aliases
     if name != service and (number := _NUMBER.search(name)):
-        aliases = [dns_name, *aliases] if spec.executor == "docker" and spec.in_ensemble_network else aliases
+        aliases = (dns_name, *aliases) if spec.executor == "docker" and spec.in_ensemble_network else aliases
         dns_name = name if dns_name == service else numbered(dns_name, int(number[1]))
-    execution = replace(spec.execution, params=params | ({ALIASES: aliases} if aliases else {}))
+    workload = replace(spec.workload, network_aliases=aliases)
     return replace(
-        spec, name=name, dns_name=dns_name, execution=execution, copy_of=service, replicas=1, spread=False
+        spec, name=name, dns_name=dns_name, workload=workload, copy_of=service, replicas=1, spread=False
     )
 
 
@@ -194,11 +192,10 @@ def _all(listed: Iterable[str], names: Names) -> tuple[str, ...]:
 
 def _following(spec: AllocationSpec, names: Names) -> AllocationSpec:
     """Return an allocation that waits for all copies of others. It shares the network of the first, as in Compose."""
-    execution = spec.execution
+    workload = spec.workload
     if owners := names.get(spec.network_of):
-        mode = f"{SHARED_NETWORK}{owners[0]}"
-        execution = replace(execution, params={**execution.params, "network_mode": mode})
-    return replace(spec.with_dependencies(names), execution=execution)
+        workload = replace(workload, network_mode=f"{SHARED_NETWORK}{owners[0]}")
+    return replace(spec.with_dependencies(names), workload=workload)
 
 
 def _supervising(group: SupervisorSpec, names: Names) -> SupervisorSpec:

@@ -11,6 +11,7 @@ from typing import Any
 
 from deployments.ensemble import model
 from deployments.ensemble.units import centicores
+from deployments.ensemble.workload.model import Workload
 from node.machine.rules.binding import read_binding, written
 
 _UNTIMED = asdict(model.Timing())
@@ -49,7 +50,7 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "type": spec.type,
         "executor": spec.executor,
         "resources": resources_document(spec.resources),
-        "execution": {"type": spec.execution.type, "params": dict(spec.execution.params)},
+        "execution": {"type": spec.workload.type, "params": spec.workload.document()},
         "dns_name": spec.dns_name,
         "failure_recovery": spec.failure_recovery,
         "depends_on": list(spec.depends_on),
@@ -233,7 +234,7 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         type=body["type"],
         executor=body["executor"],
         resources=_resources_of(body["resources"]),
-        execution=model.Execution(execution["type"], dict(execution["params"])),
+        workload=Workload.of(execution["params"], execution["type"]),
         dns_name=body["dns_name"],
         volumes=volumes_of(body.get("volume")),
         healthcheck=healthcheck_of(check) if check else None,

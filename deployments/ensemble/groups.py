@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from deployments.ensemble.model import AllocationSpec, Ensemble
@@ -40,7 +41,6 @@ def ranked(copies: Sequence[AllocationSpec]) -> list[AllocationSpec]:
 
 
 def _knowing(copy: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
-    params = copy.execution.params
-    own = [item for item in params.get("environment") or () if str(item).partition("=")[0] not in VARIABLES]
-    environment = [*own, *(f"{name}={value}" for name, value in values.items())]
-    return copy.with_params({**params, "environment": environment})
+    own = [item for item in copy.workload.environment if item.partition("=")[0] not in VARIABLES]
+    environment = (*own, *(f"{name}={value}" for name, value in values.items()))
+    return replace(copy, workload=replace(copy.workload, environment=environment))

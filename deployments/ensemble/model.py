@@ -8,6 +8,9 @@ from enum import StrEnum
 from functools import cached_property
 from typing import Any, Final
 
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK
+
 LIMIT: Final = "limit"
 OFFER: Final = "offer"
 EXECUTORS = ("docker", "process", "vm", "firecracker", "containerd", "null")
@@ -33,9 +36,6 @@ ON_UNHEALTHY = (END, KEEP)
 RETRIES_MAX = 1_000
 PROTOCOLS = ("tcp", "udp")
 # Before the name of the allocation whose network a container shares.
-SHARED_NETWORK = "service:"
-NO_NETWORK = "none"
-HOST_NETWORK = "host"
 EGRESS, NO_EGRESS = "egress", "none"
 # The key in `metadata` with the names of the volumes that are not deleted with the deployment.
 EXTERNAL_VOLUMES = "external_volumes"
@@ -79,14 +79,6 @@ class ResourceSpec:
     disk_bytes: int = 0
     gpus: tuple[GpuSpec, ...] = ()
     details: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class Execution:
-    """How an allocation is started: the type of its executor, and the parameters for it."""
-
-    type: str = ""
-    params: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +223,7 @@ class AllocationSpec:
     type: str = ""
     executor: str = ""
     resources: ResourceSpec = ResourceSpec()
-    execution: Execution = Execution()
+    workload: Workload = field(default_factory=Workload)
     dns_name: str = ""
     volumes: tuple[VolumeSpec, ...] = ()
     healthcheck: HealthcheckSpec | None = None
@@ -254,10 +246,6 @@ class AllocationSpec:
     backup: BackupSpec | None = None
     revision: str = ""
 
-    def with_params(self, params: Mapping[str, Any]) -> AllocationSpec:
-        """Return it with other parameters of its execution."""
-        return replace(self, execution=replace(self.execution, params=params))
-
     def with_dependencies(self, names: Mapping[str, Sequence[str]]) -> AllocationSpec:
         """Return it with other dependencies in the place of those in `names`, under the same conditions."""
         pairs = [(old, new) for old in self.depends_on for new in names.get(old, (old,))]
@@ -273,7 +261,7 @@ class AllocationSpec:
     def fronted(self) -> bool:
         """Whether a front holds its names and public ports, so that they can change hands without a gap."""
         asked = bool(self.copy_of) or (self.update is not None and self.update.order == START_FIRST)
-        own_address = self.in_ensemble_network and self.execution.params.get("network_mode") != HOST_NETWORK
+        own_address = self.in_ensemble_network and self.workload.network_mode != HOST
         return asked and own_address and self.executor == "docker" and self.type == AllocationType.SERVICE
 
     @property
@@ -284,18 +272,18 @@ class AllocationSpec:
     @property
     def network_of(self) -> str:
         """The allocation whose network it shares, empty for its own."""
-        mode = str(self.execution.params.get("network_mode") or "")
+        mode = self.workload.network_mode
         return mode.removeprefix(SHARED_NETWORK) if mode.startswith(SHARED_NETWORK) else ""
 
     @property
     def in_ensemble_network(self) -> bool:
         """Whether a container has an address of its own in the ensemble's network."""
-        return not self.network_of and self.execution.params.get("network_mode") != NO_NETWORK
+        return not self.network_of and self.workload.network_mode != NO_NETWORK
 
     @property
     def may_complete(self) -> bool:
         """Whether exit code 0 means success: for a task, and for a service whose restart policy allows that."""
-        return self.type == AllocationType.TASK or self.execution.params.get("restart_policy") in MAY_COMPLETE
+        return self.type == AllocationType.TASK or self.workload.restart_policy in MAY_COMPLETE
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,6 @@ from typing import Any
 from capabilities.rules.version import reaches
 from deployments.ensemble.copies import ports_apart
 from deployments.ensemble.graph import far_dependencies
-from deployments.ensemble.members.container import FILES, KEEPING, KEEPING_SINCE, MODIFIED
 from deployments.ensemble.model import (
     END,
     IMAGE,
@@ -22,6 +21,7 @@ from deployments.ensemble.model import (
     SupervisorSpec,
     Timing,
 )
+from deployments.ensemble.workload.model import KEEPING_SINCE
 from node.machine.rules.binding import is_loopback
 
 
@@ -90,7 +90,7 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
         return ensemble
     changed = {}
     for name, spec in ensemble.allocations.items():
-        kind = "task" if spec.execution.params.get("restart_policy") == "on-failure" else spec.type
+        kind = "task" if spec.workload.restart_policy == "on-failure" else spec.type
         check = spec.healthcheck
         if check is not None and check.type in (IMAGE, NONE):
             check = None
@@ -101,11 +101,10 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
 
 
 def _before_0_3(spec: AllocationSpec) -> AllocationSpec:
-    params = {key: value for key, value in spec.execution.params.items() if key not in KEEPING}
-    if files := params.get(FILES):  # they get no times there
-        params[FILES] = [{key: value for key, value in file.items() if key != MODIFIED} for file in files]
+    undated = tuple(replace(file, modified="") for file in spec.workload.files)
+    workload = replace(spec.workload, keep_container=None, unnamed_volumes=(), files=undated)
     spec = replace(spec, volumes=tuple(replace(one, stands_for="") for one in spec.volumes))
-    return replace(spec.with_params(params), copy_of="", update=None, rollback=None, revision="", wait_for={})
+    return replace(spec, workload=workload, copy_of="", update=None, rollback=None, revision="", wait_for={})
 
 
 def _supervised(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:
@@ -118,14 +117,12 @@ def _supervised(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:
 
 def with_environment(spec: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
     """Return the allocation with further environment variables. Those that the ensemble sets keep their values."""
-    params = dict(spec.execution.params)
-    listed = [str(item) for item in params.get("environment") or ()]
+    listed = spec.workload.environment
     known = {item.partition("=")[0] for item in listed}
     more = [f"{name}={value}" for name, value in sorted(values.items()) if name not in known]
     if not more:
         return spec
-    params["environment"] = listed + more
-    return replace(spec, execution=replace(spec.execution, params=params))
+    return replace(spec, workload=replace(spec.workload, environment=(*listed, *more)))
 
 
 def addresses_of(

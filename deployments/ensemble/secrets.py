@@ -10,13 +10,15 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from dataclasses import replace
+from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import SECRETS, secrets_in
-from deployments.ensemble.members.container import BUILD, FILES
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.text.placeholders import SECRET, unescape
+from deployments.ensemble.workload.files import File
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import RegistryLogin
 
 VARIABLES: Final = "secret_environment"
 LOGIN: Final = "registry_login"
@@ -26,15 +28,15 @@ FILE_MODE: Final = "0444"
 NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}")
 
 
-def named_in(params: Mapping[str, Any]) -> set[str]:
+def named_in(workload: Workload) -> set[str]:
     """Return the names of all secrets that an execution needs."""
-    named = (*_files(params), *secrets_in(params))
-    return texts_in(params) | {str(one[MEMBER]) for one in named if one.get(MEMBER)}
+    of_files = {file.secret for file in workload.files} | {one.secret for one in workload.build_secrets}
+    return texts_in(workload) | of_files - {""}
 
 
 def secrets_of(spec: AllocationSpec) -> set[str]:
     """Return the names of all secrets that an allocation needs."""
-    return named_in(spec.execution.params) | {key.secret for key in spec.keys if key.secret}
+    return named_in(spec.workload) | {key.secret for key in spec.keys if key.secret}
 
 
 def names_in(ensemble: Ensemble) -> set[str]:
@@ -42,63 +44,63 @@ def names_in(ensemble: Ensemble) -> set[str]:
     return {name for spec in ensemble.allocations.values() for name in secrets_of(spec)}
 
 
-def texts_in(params: Mapping[str, Any]) -> set[str]:
+def texts_in(workload: Workload) -> set[str]:
     """Return the names of the secrets that an execution needs as text."""
-    found = {name for item in params.get(VARIABLES) or () for name in SECRET.findall(str(item))}
-    login = params.get(LOGIN)
-    return found | ({str(login[MEMBER])} if isinstance(login, Mapping) and login.get(MEMBER) else set())
+    names = {name for item in workload.secret_environment for name in SECRET.findall(item)}
+    login = workload.registry_login
+    return names | ({login.secret} if login and login.secret else set())
 
 
-def variables_with(params: Mapping[str, Any], given: Sequence[str]) -> dict[str, list[str]]:
-    """Return the plain variables and those with secrets. The given ones take the place of the execution's."""
-    names = {one.partition("=")[0] for one in given}
-    found = {
-        key: [one for one in params.get(key) or () if one.partition("=")[0] not in names]
-        for key in ("environment", VARIABLES)
-    }
-    for one in given:
-        if SECRET.search(one):
-            found[VARIABLES].append(one)
-        else:
-            found["environment"].append(unescape(one))
-    return found
+def with_variables(workload: Workload, given: Sequence[str]) -> Workload:
+    """Return the workload with further variables, which may name secrets. They take the place of its own."""
+    names = {entry.partition("=")[0] for entry in given}
+
+    def staying(entries: Sequence[str]) -> Iterator[str]:
+        return (entry for entry in entries if entry.partition("=")[0] not in names)
+
+    plain = (unescape(entry) for entry in given if not SECRET.search(entry))
+    return replace(
+        workload,
+        environment=(*staying(workload.environment), *plain),
+        secret_environment=(*staying(workload.secret_environment), *filter(SECRET.search, given)),
+    )
 
 
-def filled(params: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:
-    """Return the execution with the values in the places of the names. Raise Refusal for a value that is no text."""
-    done = {key: value for key, value in params.items() if key != VARIABLES}
-    given = dict(_variable(str(item), values) for item in params.get(VARIABLES) or ())
-    if given:
-        plain = [str(item) for item in params.get("environment") or ()]
-        kept = [item for item in plain if item.partition("=")[0] not in given]
-        done["environment"] = [*kept, *(f"{name}={value}" for name, value in given.items())]
-    if any(True for _ in _files(params)):
-        done[FILES] = [_file(file, values) if file.get(MEMBER) else file for file in params[FILES]]
-    if of_build := secrets_in(params):
-        done[BUILD] = {**params[BUILD], SECRETS: [_of_build(one, values) for one in of_build]}
-    login = params.get(LOGIN)
-    if isinstance(login, Mapping) and (name := login.get(MEMBER)):
-        username, password = login.get("username"), text_of(str(name), values[str(name)])
-        if not username:
-            username, _, password = password.partition(":")
-        # Which registry gets it stays as it is.
-        others = {key: value for key, value in login.items() if key != MEMBER}
-        done[LOGIN] = others | {"username": username, "password": password}
-    return done
+def filled(workload: Workload, values: Mapping[str, bytes]) -> Workload:
+    """Return the workload with the values in the places of the names. Raise Refusal for a value that is no text."""
+    given = dict(_variable(item, values) for item in workload.secret_environment)
+    kept = (item for item in workload.environment if item.partition("=")[0] not in given)
+    # The name of a build's secret stays, because the name of the image depends on it.
+    of_build = (
+        replace(one, base64=_encoded(values[one.secret])) if one.secret else one
+        for one in workload.build_secrets
+    )
+    return replace(
+        workload,
+        environment=(*kept, *(f"{name}={value}" for name, value in given.items())),
+        secret_environment=(),
+        files=tuple(_file(file, values) if file.secret else file for file in workload.files),
+        build=workload.build and replace(workload.build, secrets=tuple(of_build)),
+        registry_login=workload.registry_login and filled_login(workload.registry_login, values),
+    )
 
 
-def build_values(params: Mapping[str, Any]) -> dict[str, bytes]:
-    """Return the secrets of a build by their ids, from an execution that is `filled`."""
+def filled_login(login: RegistryLogin, values: Mapping[str, bytes]) -> RegistryLogin:
+    """Return a login with the value of its secret as the password."""
+    if not login.secret:
+        return login
+    username, password = login.username, text_of(login.secret, values[login.secret])
+    if not username:
+        username, _, password = password.partition(":")
+    return replace(login, secret="", username=username, password=password)
+
+
+def build_values(workload: Workload) -> dict[str, bytes]:
+    """Return the secrets of a build by their ids, from a workload that is `filled`."""
     return {
-        one["id"]: base64.b64decode(one["base64"]) if one.get(MEMBER) else one["content"].encode()
-        for one in secrets_in(params)
+        one.id: base64.b64decode(one.base64) if one.secret else (one.content or "").encode()
+        for one in workload.build_secrets
     }
-
-
-def _of_build(secret: Mapping[str, str], values: Mapping[str, bytes]) -> Mapping[str, str]:
-    """Return a secret of a build with its value. Its name stays, because the name of the image depends on it."""
-    name = secret.get(MEMBER)
-    return {**secret, "base64": base64.b64encode(values[name]).decode()} if name else secret
 
 
 def text_of(name: str, value: bytes) -> str:
@@ -117,11 +119,6 @@ def text_of(name: str, value: bytes) -> str:
     return text
 
 
-def _files(params: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
-    files = params.get(FILES)
-    return (file for file in files if file.get(MEMBER)) if isinstance(files, list) else iter(())
-
-
 def _variable(item: str, values: Mapping[str, bytes]) -> tuple[str, str]:
     name, _, template = item.partition("=")
     # Unescape only what the ensemble says, and not the values.
@@ -131,7 +128,9 @@ def _variable(item: str, values: Mapping[str, bytes]) -> tuple[str, str]:
     return name, "".join(piece for pair in zip(plain, [*secret, ""], strict=True) for piece in pair)
 
 
-def _file(file: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:
-    data = base64.b64encode(values[str(file[MEMBER])]).decode()
-    owner = {key: file[key] for key in ("uid", "gid") if key in file}
-    return {"path": file["path"], "base64": data, "mode": file.get("mode") or FILE_MODE, **owner}
+def _file(file: File, values: Mapping[str, bytes]) -> File:
+    return replace(file, secret="", base64=_encoded(values[file.secret]), mode=file.mode or FILE_MODE)
+
+
+def _encoded(value: bytes) -> str:
+    return base64.b64encode(value).decode()

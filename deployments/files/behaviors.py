@@ -13,7 +13,7 @@ import os
 
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.ensemble.members.container import bundles_of
+from deployments.ensemble.workload.model import Workload
 from deployments.files.messages import (
     AddParts,
     BundleRequest,
@@ -67,7 +67,7 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     digests = {
         digest
         for params in used.values_list("spec__execution__params", flat=True)
-        for digest in bundles_of(params or {})
+        for digest in Workload.of(params).bundles
     }
     if row is None or request.bundle not in digests:
         raise not_found("file", request.bundle[:16])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from dataclasses import asdict
 from typing import Any
 
@@ -16,8 +16,8 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.allocation.services.kept import startable_deployments
-from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
+from deployments.ensemble.workload.model import Workload
 from deployments.formats.bundle import Bundle
 from deployments.formats.entries import FOLDER, LINK, text_of
 from deployments.formats.ignore import Ignored
@@ -114,7 +114,7 @@ def _tuple(value: Any) -> Any:
 
 def demand_bundles(owner: Identity, ensemble: Ensemble, *, only: Container[str] | None = None) -> None:
     """Raise Refusal if the ensemble uses files that its owner has not uploaded. `only` limits which count."""
-    used = {name: bundles_of(spec.execution.params) for name, spec in ensemble.allocations.items()}
+    used = {name: spec.workload.bundles for name, spec in ensemble.allocations.items()}
     if not any(used.values()):
         return
     lacking = [
@@ -137,13 +137,13 @@ def files_in_use() -> set[str]:
     """Return the digests of uploaded files and the checksums of downloads that deployments and named images use."""
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     deployments = startable_deployments()
-    earlier = {one for _, spec in earlier_in_use(deployments) for one in _files(spec.execution.params)}
+    earlier = {one for _, spec in earlier_in_use(deployments) for one in _files(spec.workload)}
     # A hook starts an ended deployment again, and finds its repositories in its files.
     hooked = _files_of(Version.objects.filter(pk__in=Hook.objects.values("deployment__version")))
     # The tasks of an array that are not done may run, also long after its end.
     retried = _files_of(Array.objects.exclude(state=ArrayState.COMPLETED))
     specs = (spec for work in planned() for spec in work.ensemble.allocations.values())
-    later = {one for spec in specs for one in _files(spec.execution.params)}
+    later = {one for spec in specs for one in _files(spec.workload)}
     return _files_of(versions_in_use(deployments)) | later | retried | earlier | hooked | set(named)
 
 
@@ -155,8 +155,8 @@ def files_kept() -> set[str]:
 def _files_of(rows: QuerySet[Version] | QuerySet[Array]) -> set[str]:
     documents = rows.values_list("ensemble", flat=True).iterator()
     bodies = (body for document in documents for body in document["V1"]["allocations"].values())
-    return {digest for body in bodies for digest in _files(body["execution"].get("params") or {})}
+    return {digest for body in bodies for digest in _files(Workload.of(body["execution"].get("params")))}
 
 
-def _files(params: Mapping[str, Any]) -> list[str]:
-    return [*bundles_of(params), *downloads_of(params)]
+def _files(workload: Workload) -> list[str]:
+    return [*workload.bundles, *workload.downloads]

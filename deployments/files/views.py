@@ -62,7 +62,7 @@ def results_answer(allocation: Allocation, identity: Identity, place: str, offse
 
 def _absolute(allocation: Allocation, place: str) -> str:
     """Return the absolute path: only the node that ran the allocation knew the folder where a relative one begins."""
-    named = list(allocation.workload.results)
+    named = list(allocation.declared.results)
     places = results_left(allocation).places
     return places[named.index(place)] if place in named and len(places) == len(named) else place
 
@@ -92,7 +92,7 @@ def _from(offset: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _missing(allocation: Allocation) -> Refusal:
-    if not allocation.workload.results:
+    if not allocation.declared.results:
         return Refusal(
             "no_results",
             f"the ensemble names no results of {allocation}",

@@ -10,7 +10,6 @@ from django.db.models import Q
 from capabilities.rules.refusal import Refusal
 from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
-from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES, bundles_of
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.files.services import fetch
 from deployments.formats.repository import Repository
@@ -54,9 +53,9 @@ def rolled_back(change: Change) -> int | None:
 
 def _contents(ensemble: Ensemble) -> set[str]:
     """Return the digests of an ensemble's folders, and of the images that it names by theirs."""
-    listed = [spec.execution.params for spec in ensemble.allocations.values()]
-    pins = {str(params.get("image") or "").partition("@")[2] for params in listed} - {""}
-    return pins.union(*map(bundles_of, listed))
+    listed = [spec.workload for spec in ensemble.allocations.values()]
+    pins = {workload.image.partition("@")[2] for workload in listed} - {""}
+    return pins.union(*(workload.bundles for workload in listed))
 
 
 def _fetched(hook: Hook, origin: Repository) -> Fetched:
@@ -73,14 +72,12 @@ def _fetched(hook: Hook, origin: Repository) -> Fetched:
 
 def _as_written(spec: AllocationSpec, source: str, digests: Mapping[str, str]) -> AllocationSpec:
     """Return an allocation with the new files, and with its tag in place of an image that the site has pinned."""
-    params = dict(spec.execution.params)
-    if files := params.get(FILES):
-        params[FILES] = [
-            {**file, BUNDLE: digests[file[BUNDLE]]} if file.get(BUNDLE) in digests else file for file in files
-        ]
-    if build := params.get(BUILD):
-        params[BUILD] = {**build, CONTEXT: digests.get(build[CONTEXT], build[CONTEXT])}
-    tag, _, pin = str(params.get("image") or "").partition("@")
-    if pin and pin not in source:
-        params["image"] = tag
-    return spec.with_params(params)
+    workload, build = spec.workload, spec.workload.build
+    tag, _, pin = workload.image.partition("@")
+    workload = replace(
+        workload,
+        image=tag if pin and pin not in source else workload.image,
+        files=tuple(replace(file, bundle=digests.get(file.bundle, file.bundle)) for file in workload.files),
+        build=build and replace(build, context=digests.get(build.context, build.context)),
+    )
+    return replace(spec, workload=workload)

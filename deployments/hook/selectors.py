@@ -12,7 +12,6 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments.change.selectors import UPDATE
-from deployments.ensemble.members.container import bundles_of
 from deployments.files.services import origin_of
 from deployments.formats.repository import Repository
 from deployments.models import Deployment, Hook
@@ -38,7 +37,7 @@ def may_have_hook(deployment: Deployment) -> bool:
 def origins_of(deployment: Deployment) -> dict[str, Repository]:
     """Return the repositories of the wanted version, by the digests of their files."""
     specs = ensemble_in(deployment.version_id).allocations.values()
-    digests = sorted({digest for spec in specs for digest in bundles_of(spec.execution.params)})
+    digests = sorted({digest for spec in specs for digest in spec.workload.bundles})
     return {digest: origin for digest in digests if (origin := origin_of(deployment.owner, digest))}
 
 

@@ -11,7 +11,7 @@ from django.db.models import Max, Q
 
 from deployments.allocation.services.kept import startable_deployments
 from deployments.ensemble.document import ensemble_of
-from deployments.ensemble.members.container import BUILD
+from deployments.ensemble.workload.build import BUILD
 from deployments.image.rules import ALWAYS, Ran, sources_of
 from deployments.image.selectors import images_of
 from deployments.models import Allocation, Schedule, ScheduleRun
@@ -28,14 +28,14 @@ def image_to_run(instance: Allocation) -> Ran:
 
     A built image needs none of this, because its name is that of its content.
     """
-    spec, deployment = instance.workload, instance.deployment
-    params = spec.execution.params
-    if deployment.attempt <= 1 or spec.executor != "docker" or BUILD in params:
+    spec, deployment = instance.declared, instance.deployment
+    workload = spec.workload
+    if deployment.attempt <= 1 or spec.executor != "docker" or workload.build:
         return Ran()
-    if params.get("pull_policy") == ALWAYS and deployment.versions.count() < 2:
+    if workload.pull_policy == ALWAYS and deployment.versions.count() < 2:
         return Ran()  # there is nothing to go back to
     rows = deployment.instances.filter(Q(name=spec.service) | Q(spec__copy_of=spec.service))
-    own = rows.filter(**{NAMED: params.get("image")})
+    own = rows.filter(**{NAMED: workload.image})
     own = own.filter(spec__revision=spec.revision) if spec.revision else own.exclude(spec__has_key="revision")
     # The report of another site is no reason to run an image here.
     ran = own.filter(round__lt=instance.round, node__site="", started_at__isnull=False).exclude(image="")
@@ -57,7 +57,7 @@ def image_ran(instance: Allocation, wanted: Ran, image: Ran) -> None:
         and wanted.image_id != image.image_id
         and set(wanted.sources).isdisjoint(image.sources)
     ):
-        name = instance.workload.execution.params["image"]
+        name = instance.workload.image
         node_notice(instance, f"the image that its version ran is gone, so it has what {name} names now")
 
 
@@ -96,7 +96,7 @@ def images_scheduled_on(node: Node) -> set[str]:
     """Return the images that schedules name, and those that their last runs and resting services had on a node."""
     documents = Schedule.objects.exclude(ensemble={}).values_list("ensemble", flat=True)
     specs = (spec for document in documents for spec in ensemble_of(document).allocations.values())
-    named = {str(spec.execution.params.get("image", "")) for spec in specs if spec.executor == "docker"}
+    named = {spec.workload.image for spec in specs if spec.executor == "docker"}
     last = ScheduleRun.objects.exclude(deployment=None).order_by().values("schedule").annotate(last=Max("pk"))
     rows = Allocation.objects.filter(
         Q(deployment__in=ScheduleRun.objects.filter(pk__in=last.values("last")).values("deployment"))

@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from deployments.ensemble.members.build import SECRETS, secrets_in
-from deployments.ensemble.members.container import BUILD, CONTEXT
-from deployments.ensemble.members.surroundings import PLATFORM
+from deployments.ensemble.workload.build import CONTEXT, SECRETS
+from deployments.ensemble.workload.model import Workload
 from node.image.rules import full_name
 
 # The names of images that nodes build for one owner each. No registry has a name in this domain.
@@ -25,19 +24,20 @@ ALWAYS, NEVER = "always", "never"
 ID: Final = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{12,64}")
 
 
-def image_of(params: Mapping[str, Any], *, node: str, owner: str, deployment: str) -> str:
+def image_of(workload: Workload, *, node: str, owner: str, deployment: str) -> str:
     """Return the name of the image that an execution uses on a node.
 
     `node` and `owner` are DIDs. The name of an image that is built there is the same as long as nothing that it depends
     on changes. As with BuildKit, the values of the build's secrets do not count.
     """
-    build, said = params.get(BUILD), str(params.get("image") or "")
+    build, said = workload.build, workload.image
     if not build:
         return said
-    if secrets := secrets_in(params):
-        build = {**build, SECRETS: [[one["id"], one.get("secret")] for one in secrets]}
-    parts = [node, owner, build, params.get(PLATFORM)]
-    if build.get("pull") or build.get("no_cache") or params.get("pull_policy") == ALWAYS:
+    document = build.document()
+    if build.secrets:
+        document[SECRETS] = [[secret.id, secret.secret or None] for secret in build.secrets]
+    parts = [node, owner, document, workload.platform or None]
+    if build.pull or build.no_cache or workload.pull_policy == ALWAYS:
         parts.append(deployment)
     key = hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
     plain = said.partition("@")[0].rpartition("/")[2].partition(":")[0].lower()

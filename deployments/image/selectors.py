@@ -11,8 +11,9 @@ from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.workload.build import BUILD
+from deployments.ensemble.workload.model import Workload
 from deployments.image.rules import Ran, image_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
@@ -85,14 +86,14 @@ def _images_on(node: Node, work: Planned) -> set[str]:
 
 
 def _image_of(spec: AllocationSpec) -> str:
-    return str(spec.execution.params.get("image", "")) if spec.executor == "docker" else ""
+    return spec.workload.image if spec.executor == "docker" else ""
 
 
 def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
     """Return the names of the images that nodes build for allocations."""
     fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "deployment__person")
     return {
-        pk: image_of(params, node=node, owner=keeper(owner, person), deployment=deployment)
+        pk: image_of(Workload.of(params), node=node, owner=keeper(owner, person), deployment=deployment)
         for pk, deployment, node, owner, person, params in rows.filter(
             spec__execution__params__has_key=BUILD
         ).values_list(*fields, "spec__execution__params")

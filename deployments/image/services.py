@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from django.db import IntegrityError, transaction
 from django.db.models import Sum
@@ -15,9 +14,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.supplies import Supply
 from capabilities.services import sees_all
-from deployments.ensemble.members.container import BUNDLE, CHECKSUM, FILES, URL
-from deployments.ensemble.members.machine import DISKS, IMAGE, PLACE, disk_place
 from deployments.ensemble.model import Ensemble
+from deployments.ensemble.workload.files import File
+from deployments.ensemble.workload.machine import PLACE, disk_place
+from deployments.ensemble.workload.model import Workload
 from deployments.files.services import shared_store, store_of
 from deployments.formats.entries import FILE
 from deployments.models import VmImage
@@ -89,41 +89,43 @@ def with_images(owner: Identity, ensemble: Ensemble) -> Ensemble:
     allocations = dict(ensemble.allocations)
     for key, spec in ensemble.allocations.items():
         if spec.executor == VM:
-            params = _with_files(owner, spec.execution.params, f"allocations.{key}.execution")
-            allocations[key] = replace(spec, execution=replace(spec.execution, params=params))
+            workload = _with_files(owner, spec.workload, f"allocations.{key}.execution")
+            allocations[key] = replace(spec, workload=workload)
     return replace(ensemble, allocations=allocations)
 
 
-def _with_files(owner: Identity, params: Mapping[str, Any], path: str) -> dict[str, Any]:
-    files = list(params.get(FILES) or ())
+def _with_files(owner: Identity, workload: Workload, path: str) -> Workload:
+    files = list(workload.files)
 
-    def found(disk: Mapping[str, Any], place: str, path: str) -> dict[str, Any]:
-        name = str(disk.get(IMAGE) or "/")
-        if name.startswith("/"):
-            return dict(disk)
-        files.append({"path": place} | _file(owner, name, path))
-        return {**disk, IMAGE: place}
+    def placed(image: str, place: str, path: str) -> str:
+        if not image or image.startswith("/"):
+            return image
+        files.append(_file(owner, image, place, path))
+        return place
 
-    done = found(params, f"{PLACE}/{IMAGE}", path)
-    if disks := params.get(DISKS):
-        done[DISKS] = [
-            found(disk, disk_place(number), f"{path}.{DISKS}[{number - 1}]")
-            for number, disk in enumerate(disks, 1)
-        ]
-    return done | ({FILES: files} if files else {})
+    image = placed(workload.image, f"{PLACE}/image", path)
+    disks = tuple(
+        replace(disk, image=placed(disk.image, disk_place(index + 1), f"{path}.disks[{index}]"))
+        for index, disk in enumerate(workload.disks)
+    )
+    return replace(workload, image=image, disks=disks, files=tuple(files))
 
 
-def _file(owner: Identity, name: str, path: str) -> dict[str, Any]:
+def _file(owner: Identity, name: str, place: str, path: str) -> File:
     """Return the file of a named image, as a member of `files`. Raise Refusal if there is none."""
     row = _image(owner, name)
     if row is None:
         raise Refusal(
             "image_missing",
-            f"{path}.{IMAGE}: this site has no image {name}",
+            f"{path}.image: this site has no image {name}",
             status=409,
             hint=f"{DMS} vm image list shows them; to upload the file beside the ensemble, "
             f"write `${{folder:{name}}}`",
         )
     if row.bundle and row.state == VmImage.State.FAILED:
-        raise Refusal("image_missing", f"{path}.{IMAGE}: {name}: {row.progress}", status=409)
-    return {BUNDLE: row.bundle} if row.bundle else {URL: row.url, CHECKSUM: row.checksum}
+        raise Refusal("image_missing", f"{path}.image: {name}: {row.progress}", status=409)
+    return (
+        File(path=place, bundle=row.bundle)
+        if row.bundle
+        else File(path=place, url=row.url, checksum=row.checksum)
+    )

@@ -12,6 +12,7 @@ from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.ensemble.document import allocation_of
 from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.rules import states
 from deployments.rules.failures import explain
 from deployments.rules.ports import PortBinding
@@ -258,9 +259,15 @@ class Allocation(Recorded):
         return self.replaces_id and instance_id(self.replaces_id)
 
     @property
-    def workload(self) -> AllocationSpec:
+    def declared(self) -> AllocationSpec:
         """Its `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
         return allocation_of(self.name, self.spec)
+
+    @property
+    def workload(self) -> Workload:
+        """What it runs."""
+        execution = self.spec["execution"]
+        return Workload.of(execution["params"], execution["type"])
 
     @property
     def resources(self) -> Resources:

@@ -16,7 +16,6 @@ from deployments.change.services import lock
 from deployments.engine.update.changes import move_to, refuse_move, running_on
 from deployments.engine.update.moves import tied
 from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.transfer.moving import demand_movable, volumes_on
@@ -48,7 +47,7 @@ class Route:
         specs = [self.ensemble.allocations[name] for node in nodes for name in node.allocations]
         found = {
             "what containers wrote outside of volumes stays behind": any(
-                one.execution.params.get(KEEP) for one in specs
+                one.workload.keep_container for one in specs
             ),
             "public ports get the address of the new machine; web addresses stay": any(
                 one.ports for one in nodes

@@ -47,7 +47,7 @@ MAY_BE_TIGHT: Final = Problem(
 
 def feels_rights(spec: AllocationSpec) -> bool:
     """Say whether the two sets differ for an allocation."""
-    return spec.executor == "docker" and not spec.execution.params.get("privileged")
+    return spec.executor == "docker" and not spec.workload.privileged
 
 
 def tight_warning(machine: str, way: Way) -> Problem:

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from capabilities.rules.refusal import Reason
-from deployments.ensemble.model import SHARED_NETWORK
+from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.rules.host_paths import host_path, means_engine, reaches_engine
 from node.allowance.rules import DOCKER_SOCKET, Way, covers, fewest, for_device, for_path, instead_of, name_of
 

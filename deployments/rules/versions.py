@@ -10,10 +10,7 @@ from typing import Any, Final
 
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.graph import far_dependencies
-from deployments.ensemble.members.container import EXPOSE, FILES, KEEP, MODIFIED, UNNAMED
-from deployments.ensemble.members.networks import attachments_of
 from deployments.ensemble.model import (
-    HOST_NETWORK,
     START_FIRST,
     STOP_FIRST,
     AllocationSpec,
@@ -24,15 +21,13 @@ from deployments.ensemble.model import (
     UpdateSpec,
 )
 from deployments.ensemble.parts import part_of
-from deployments.ensemble.secrets import LOGIN, VARIABLES
+from deployments.ensemble.workload.options import HOST
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
 IN_PLACE: Final = frozenset(
     {"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback", "backup"}
 )
-# The lists of an execution whose order means nothing.
-UNORDERED: Final = ("cap_add", "cap_drop", "network_aliases", "tmpfs", EXPOSE, UNNAMED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,25 +54,23 @@ class Wanted:
     def gap(self, *, back: bool = False) -> str:
         """Return why it cannot start beside the instance that it replaces, or "". Its node may know more reasons."""
         spec, order = self.spec, self.policy(back=back).order
-        params = spec.execution.params
+        workload = spec.workload
         binding = {
             "its group starts together": spec.group,
             "a task runs only once at a time": spec.type == AllocationType.TASK,
             "its order is stop-first": order == STOP_FIRST,
             "it shares a network with another service": self.shared,
-            "only one instance can have its MAC address": bool(params.get("mac_address")),
-            "only one instance can have its fixed address": any(
-                one.address for one in attachments_of(params)
-            ),
-            "it uses the machine's network": params.get("network_mode") == HOST_NETWORK,
+            "only one instance can have its MAC address": bool(workload.mac_address),
+            "only one instance can have its fixed address": any(one.address for one in workload.attachments),
+            "it uses the machine's network": workload.network_mode == HOST,
             "only one instance can hold its public port": self.public and not spec.fronted,
         }
         # The owner may know that two instances get along with these.
         likely = {
             ONE_WRITER: any(not one.read_only for one in spec.volumes),
             "only one instance may use its GPU": bool(spec.resources.gpus),
-            "only one instance may use its device": bool(params.get("devices")),
-            "only one instance may have its hostname": bool(params.get("hostname")),
+            "only one instance may use its device": bool(workload.devices),
+            "only one instance may have its hostname": bool(workload.hostname),
         }
         reasons = binding if order == START_FIRST else binding | likely
         return next((text for text, holds in reasons.items() if holds), "")
@@ -90,7 +83,7 @@ class Wanted:
     @property
     def leased_on_resume(self) -> bool:
         """Whether it may go elsewhere if its site cannot start it again. It would lose the files of its container."""
-        return self.redeploy or not self.spec.execution.params.get(KEEP)
+        return self.redeploy or not self.spec.workload.keep_container
 
 
 def outline(ensemble: Ensemble) -> dict[str, Wanted]:
@@ -125,22 +118,35 @@ def content_of(spec: AllocationSpec) -> dict[str, Any]:
 
     Times of files, other names of volumes and the login for the registry do not change what runs.
     """
-    params = {key: value for key, value in spec.execution.params.items() if key != LOGIN}
-    params |= {key: sorted(params[key], key=str) for key in UNORDERED if key in params}
-    for key in params.keys() & {"environment", VARIABLES}:
-        # The later of two variables with one name counts, and the sort keeps their order.
-        params[key] = sorted(params[key], key=lambda item: str(item).partition("=")[0])
-    if files := params.get(FILES):
-        undated = ({key: value for key, value in file.items() if key != MODIFIED} for file in files)
-        params[FILES] = sorted(undated, key=lambda file: str(file["path"]))
+    given = spec.workload
+    workload = replace(
+        given,
+        registry_login=None,
+        # The order of these lists means nothing.
+        cap_add=tuple(sorted(given.cap_add)),
+        cap_drop=tuple(sorted(given.cap_drop)),
+        network_aliases=tuple(sorted(given.network_aliases)),
+        tmpfs=tuple(sorted(given.tmpfs)),
+        expose=tuple(sorted(given.expose, key=str)),
+        unnamed_volumes=tuple(sorted(given.unnamed_volumes)),
+        environment=_by_name(given.environment),
+        secret_environment=_by_name(given.secret_environment),
+        files=tuple(replace(file, modified="") for file in sorted(given.files, key=lambda file: file.path)),
+    )
     volumes = sorted(spec.volumes, key=lambda volume: volume.mount_destination)
     plain = replace(
         spec,
+        workload=workload,
         revision="",
         volumes=tuple(replace(volume, formerly=(), stands_for="", shared=False) for volume in volumes),
     )
-    document = allocation_document(plain.with_params(params))
+    document = allocation_document(plain)
     return {key: value for key, value in document.items() if key not in IN_PLACE}
+
+
+def _by_name(variables: tuple[str, ...]) -> tuple[str, ...]:
+    """The later of two variables with one name counts, and the sort keeps their order."""
+    return tuple(sorted(variables, key=lambda entry: entry.partition("=")[0]))
 
 
 def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:

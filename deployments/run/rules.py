@@ -8,20 +8,12 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
-from deployments.ensemble.members.networks import IN_NETWORKS, OWN
-from deployments.ensemble.members.starting import PRE_START, PRE_STOP, TTY
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, NodeSpec
-from deployments.ensemble.secrets import variables_with
+from deployments.ensemble.secrets import with_variables
+from deployments.ensemble.workload.model import Workload
 
 # The key in the metadata of a one-off whose value is the id of the other deployment.
 RUN_OF: Final = "run_of"
-# The names, the address and the terminal of a service stay its own, and a task is neither kept nor restarted.
-# As in Compose, a one-off runs only the `post_start` hooks.
-_LEFT_OUT: Final = frozenset(
-    {"network_aliases", "mac_address", "restart_policy", "stdin_open", TTY, PRE_START, PRE_STOP, KEEP}
-)
 _NAME_LENGTH: Final = 59
 
 
@@ -71,25 +63,13 @@ def needed_by(ensemble: Ensemble, spec: AllocationSpec) -> dict[str, set[str | N
 def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: str, peer: str) -> Ensemble:
     """Return the ensemble of a one-off in the networks of the deployment `of`, on the node `peer`. Each may be ""."""
     name = f"{spec.service[:_NAME_LENGTH]}-run"
-    params = {key: value for key, value in spec.execution.params.items() if key not in _LEFT_OUT}
-    params |= variables_with(params, command.environment)
-    if networks := params.get(IN_NETWORKS):
-        params[IN_NETWORKS] = [{key: one[key] for key in one if key not in OWN} for one in networks]
-    if command.entrypoint:
-        params |= {"entrypoint": list(command.entrypoint), "cmd": []}
-    if command.words:
-        params["cmd"] = list(command.words)
-    if command.stdin:
-        params["stdin_once"] = True
-    if of:
-        params[DEPLOYMENT_NETWORK] = of
     task = AllocationSpec(
         name=name,
         dns_name=name,
         type=AllocationType.TASK,
         executor=spec.executor,
         resources=spec.resources,
-        execution=replace(spec.execution, params=params),
+        workload=_workload(spec.workload, command, of),
         volumes=tuple(replace(one, formerly=()) for one in spec.volumes),
         provision=spec.provision,
         keys=spec.keys,
@@ -106,4 +86,25 @@ def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: s
         exclude_peers=ensemble.exclude_peers,
         egress=ensemble.egress,
         metadata={RUN_OF: of} if of else {},
+    )
+
+
+def _workload(service: Workload, command: Command, of: str) -> Workload:
+    """The names, the address and the terminal of a service stay its own, and a task is neither kept nor restarted."""
+    return replace(
+        with_variables(service, command.environment),
+        entrypoint=tuple(command.entrypoint) or service.entrypoint,
+        cmd=tuple(command.words) or (() if command.entrypoint else service.cmd),
+        stdin_once=command.stdin or service.stdin_once,
+        deployment_network=of or service.deployment_network,
+        in_networks=tuple(entry.for_another for entry in service.in_networks),
+        network_aliases=(),
+        mac_address="",
+        stdin_open=False,
+        tty=False,
+        restart_policy="",
+        keep_container=None,
+        # As in Compose, a one-off runs only the `post_start` hooks.
+        pre_start=(),
+        pre_stop=(),
     )

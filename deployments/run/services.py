@@ -56,14 +56,14 @@ def _peer(ensemble: Ensemble, spec: AllocationSpec, rows: list[Allocation]) -> s
     neighbours = {ensemble.allocations[name].service for name in node.allocations} if node else set()
 
     def distance(row: Allocation) -> tuple[bool, ...]:
-        service = row.workload.service
+        service = row.declared.service
         return service != spec.service, service not in neighbours, row.status != Status.RUNNING
 
     return min(rows, key=distance).node.peer_id if rows else ""
 
 
 def _demand_ready(service: str, needed: dict[str, set[str | None]], rows: list[Allocation]) -> None:
-    copies = {name: [row for row in rows if row.workload.service == name] for name in needed}
+    copies = {name: [row for row in rows if row.declared.service == name] for name in needed}
     if absent := [name for name, listed in copies.items() if not listed]:
         raise Refusal(
             "dependency_not_deployed",
@@ -84,7 +84,7 @@ def _demand_ready(service: str, needed: dict[str, set[str | None]], rows: list[A
 
 def _meets(row: Allocation, conditions: set[str | None]) -> bool:
     if row.status == Status.COMPLETED:
-        return row.workload.may_complete
+        return row.declared.may_complete
     running = row.status == Status.RUNNING and row.desired == Desired.RUN
     if conditions == {STARTED}:
         return running

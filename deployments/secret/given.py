@@ -17,13 +17,13 @@ from deployments.version.selectors import wanted_in
 
 def values_to_start(instance: Allocation) -> Values:
     """Return the secrets with which an instance starts, and remember them. Raise Refusal if one is missing."""
-    names = secrets_of(instance.workload)
+    names = secrets_of(instance.declared)
     return _noted(instance, _before_update(instance, names) or values_of(instance.owner, names))
 
 
 def values_renew(instance: Allocation) -> None:
     """Let the next start of an instance have the present values, also during an update."""
-    _noted(instance, values_of(instance.owner, secrets_of(instance.workload)))
+    _noted(instance, values_of(instance.owner, secrets_of(instance.declared)))
 
 
 def _noted(instance: Allocation, values: Values) -> Values:

@@ -21,19 +21,18 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import bound_to
-from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import suggest
 from deployments.ensemble.secrets import (
-    LOGIN,
-    MEMBER,
     NAME,
-    filled,
+    filled_login,
     secrets_of,
     text_of,
     texts_in,
 )
+from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES, Build
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import RegistryLogin
 from deployments.files.services import store_of
 from deployments.formats.repository import Repository
 from deployments.models import Allocation, AllocationSecrets, Secret
@@ -132,9 +131,9 @@ def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
     A build gets one: for the first registry of its base images that has any.
     """
     images = {
-        name: [login_name(registry) for registry in registries_of(owner, spec.execution.params)]
+        name: [login_name(registry) for registry in registries_of(owner, spec.workload)]
         for name, spec in ensemble.allocations.items()
-        if spec.executor == "docker" and not spec.execution.params.get(LOGIN)
+        if spec.executor == "docker" and not spec.workload.registry_login
     }
     named = {login for logins in images.values() for login in logins}
     if not named or not Secret.objects.filter(name__in=named).exists():
@@ -142,37 +141,35 @@ def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
     usable, allocations = usable_by(owner), dict(ensemble.allocations)
     for name, logins in images.items():
         if login := next((one for one in logins if one in usable.found), ""):
-            execution = allocations[name].execution
-            registry = {"registry": host_in(login)} if execution.params.get(BUILD) else {}
-            params = {**execution.params, LOGIN: {MEMBER: login} | registry}
-            allocations[name] = replace(allocations[name], execution=replace(execution, params=params))
+            workload = allocations[name].workload
+            added = RegistryLogin(secret=login, registry=host_in(login) if workload.build else "")
+            allocations[name] = replace(allocations[name], workload=replace(workload, registry_login=added))
     return replace(ensemble, allocations=allocations)
 
 
-def registries_of(owner: Identity, params: Mapping[str, Any]) -> list[str]:
+def registries_of(owner: Identity, workload: Workload) -> list[str]:
     """Return the registries from which an execution gets images."""
-    build = params.get(BUILD)
+    build = workload.build
     if not build:
-        return [registry_of(str(params["image"]))]
+        return [registry_of(workload.image)]
     return registries_in(dockerfile_text(owner, build))
 
 
-def dockerfile_text(owner: Identity, build: Mapping[str, Any]) -> str:
+def dockerfile_text(owner: Identity, build: Build) -> str:
     """Return the Dockerfile of a build; empty if the owner's files lack it."""
-    text = str(build.get("dockerfile_inline") or "")
+    text = build.dockerfile_inline
     with suppress(Refusal):  # `demand_bundles` says what is missing
-        path = str(build.get("dockerfile") or DOCKERFILE)
-        data = None if text else store_of(owner).file(build[CONTEXT], path, DOCKERFILE_MAX_BYTES)
+        data = None if text else store_of(owner).file(build.context, build.path, DOCKERFILE_MAX_BYTES)
         text = text or (data or b"").decode(errors="replace")
     return text
 
 
-def login_of(owner: Identity, image: str) -> dict[str, Any]:
-    """Return the login of a person for the registry of an image, as a member of an execution; nothing without one."""
+def login_of(owner: Identity, image: str) -> RegistryLogin | None:
+    """Return the login of a person for the registry of an image; None without one."""
     name = login_name(registry_of(image))
     if name not in usable_by(owner).found:
-        return {}
-    return filled({LOGIN: {MEMBER: name}}, {name: values_of(owner, [name])[name].data})
+        return None
+    return filled_login(RegistryLogin(secret=name), {name: values_of(owner, [name])[name].data})
 
 
 def with_git_login(person: Identity, repository: Repository) -> Repository:
@@ -207,7 +204,7 @@ def demand_secrets(owner: Identity, ensemble: Ensemble) -> None:
         )
     for allocation, names in used.items():
         values = values_of(owner, names)
-        for name in texts_in(ensemble.allocations[allocation].execution.params):
+        for name in texts_in(ensemble.allocations[allocation].workload):
             text_of(name, values[name].data)
         size = sum(len(value.data) for value in values.values())
         if size > NUMBERS.secrets_of_allocation_max_bytes:
@@ -265,7 +262,7 @@ def values_before(allocation: Allocation, names: Collection[str]) -> Values | No
 
 def covers_of(allocation: Allocation) -> Covers:
     """Return what the log of an allocation has to hide."""
-    if not secrets_of(allocation.workload):
+    if not secrets_of(allocation.declared):
         return NOTHING
     return covers_on([allocation.pk]).get(allocation.pk, NOTHING)
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from deployments.ensemble.manifest import dns_record, subnet_manifest
-from deployments.ensemble.members.networks import USUAL, Network, attachments_of
+from deployments.ensemble.workload.networks import USUAL, Network
 from deployments.models import Deployment, Subnet
 from deployments.subnet.rules.pool import PREFIX, private_pool
 from deployments.subnet.rules.wire import Plan
@@ -71,7 +71,7 @@ def _range(
     specs = ensemble.allocations if ensemble else {}
     first: dict[Network, str] = {}
     for one in (one for one in inside if one.name in specs):
-        first.setdefault(attachments_of(specs[one.name].execution.params)[0].network, one.address)
+        first.setdefault(specs[one.name].workload.attachments[0].network, one.address)
     network = USUAL if USUAL in first else next(iter(first), USUAL)
     if network.subnet:
         return IPv4Network(network.subnet), network.machine_address

@@ -6,9 +6,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from deployments.ensemble import limits
-from deployments.ensemble.model import COMPLETED, HEALTHY, IMAGE, KEEP, LIMIT, NONE, SHARED_NETWORK, STARTED
+from deployments.ensemble.model import COMPLETED, HEALTHY, IMAGE, KEEP, LIMIT, NONE, STARTED
 from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
+from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.translate.emit import Noted
 from deployments.translate.grouping import SAME_NODE
 from deployments.translate.naming import Names

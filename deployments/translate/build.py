@@ -8,11 +8,9 @@ from collections.abc import Mapping as Variables
 from typing import Any, Final
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES, SECRETS
-from deployments.ensemble.members.container import BUILD, CONTEXT
-from deployments.ensemble.members.surroundings import HOST
-from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.text.tree import Mapping, Scalar
+from deployments.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE, DOCKERFILE_MAX_BYTES, SECRETS
+from deployments.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.formats.entries import FILE, FOLDER
 from deployments.formats.repository import is_address
 from deployments.translate import members

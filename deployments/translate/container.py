@@ -5,16 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from deployments.ensemble import units
-from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, LIMITS
 from deployments.ensemble.names import is_host_name
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
+from deployments.ensemble.workload.model import GRACE, GRACE_MAX_S, Workload
+from deployments.ensemble.workload.options import LIMITS
 from deployments.translate.allowed import to_allow
 from deployments.translate.notes import Part
 from deployments.translate.sizing import shared_memory
-
-# Members that are called and written as in compose.
-_TEXTS = ("platform", "domainname", "mac_address", "oom_score_adj", "pids_limit")
-_LISTS = ("group_add", "cap_drop", "dns", "dns_search", "dns_opt")
 
 
 def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]:
@@ -30,8 +27,6 @@ def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]
         found["tmpfs"] = folders
     if limits := _ulimits(service):
         found["ulimits"] = limits
-    if signal := service.text("stop_signal"):
-        found["stop_signal"] = signal
     if text := service.text(GRACE):
         found |= _grace(service, text)
     if is_host_name(name := service.text("hostname")):
@@ -42,16 +37,21 @@ def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]
         found["extra_hosts"] = hosts
     if service.true("stdin_open"):
         found["stdin_open"] = True
-    for key in _TEXTS:
-        if text := service.text(key):
-            found[key] = text
-    for key in _LISTS:
-        # `dns: ${UNSET}` asks for nothing.
-        if rows := [text for text in service.texts(key) if text]:
-            found[key] = rows
+    found |= _as_written(service)
     if labels := label_files | _pairs(service, "labels"):
         found["labels"] = labels
     return found | _owners(service)
+
+
+def _as_written(service: Part) -> dict[str, str | list[str]]:
+    """Return the members that a service and a workload have alike."""
+    given: dict[str, str | list[str]] = {}
+    for key, declared in Workload.members().items():
+        if declared.as_in_compose:
+            # `dns: ${UNSET}` asks for nothing.
+            listed = declared.form.default == ()
+            given[key] = list(filter(None, service.texts(key))) if listed else service.text(key)
+    return {key: value for key, value in given.items() if value}
 
 
 def _owners(service: Part) -> dict[str, Any]:

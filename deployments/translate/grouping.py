@@ -11,11 +11,12 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.ensemble.members.lifetime import TIMING
 from deployments.ensemble.members.root_members import CONTRACT
-from deployments.ensemble.model import EGRESS, NO_EGRESS, SHARED_NETWORK
+from deployments.ensemble.model import EGRESS, NO_EGRESS
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping as Map
 from deployments.ensemble.text.tree import Scalar
+from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.formats.entries import PATH_MAX
 from deployments.translate.naming import Names
 from deployments.translate.notes import OWN, Notes, Part

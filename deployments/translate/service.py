@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import MAX_IMAGE, is_image
 from deployments.ensemble.problems import Mark
+from deployments.ensemble.workload.model import KEEP
+from deployments.ensemble.workload.options import NO_NETWORK
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build

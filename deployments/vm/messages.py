@@ -7,8 +7,8 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
 from deployments.container.messages import ContainerItem
-from deployments.ensemble.members.container import CHECKSUMS
-from deployments.ensemble.members.machine import FULL_NAME, NAME
+from deployments.ensemble.workload.files import CHECKSUMS
+from deployments.ensemble.workload.machine import FULL_NAME, NAME
 from deployments.files.messages import Digest
 from deployments.messages import AGREED_SAYS
 from node.actors.rules.message import Message

@@ -14,8 +14,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
 from deployments.ensemble.document import volumes_of
-from deployments.ensemble.members.container import bundles_of
 from deployments.ensemble.model import AllocationSpec, VolumeSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
@@ -62,7 +62,7 @@ def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     if last is None:
         return f"it belongs to {volume.owner}"
     # An unnamed volume is always writable, and only the node that has it lists it among the allocation's volumes.
-    items = _items_for(volume, last.workload)
+    items = _items_for(volume, last.declared)
     if all(item.read_only for item in items) and (items or not volume.deployment_name):
         return f"{last.deployment.name} mounts it read-only"
     return team_share_lacks(identity, last.deployment, path)
@@ -145,7 +145,7 @@ def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
     named: dict[tuple[int, str], dict[str, Planned]] = {}
     for one in planned({row.owner_id for row in volumes if row.owner_id}):
         for spec in one.ensemble.allocations.values():
-            uploads = [FILES_VOLUME] if bundles_of(spec.execution.params) else []
+            uploads = [FILES_VOLUME] if spec.workload.bundles else []
             for name in (*(item.src for item in spec.volumes), *uploads):
                 named.setdefault((one.by.owner_id, name), {})[one.by.pk] = one
     found: dict[int, list[Planned]] = {row.pk: [] for row in volumes}
@@ -173,7 +173,7 @@ def _waits_for(one: Unplaced, volume: Volume) -> bool:
     if one.owner_id != volume.owner_id:
         return False
     if volume.name == FILES_VOLUME:
-        return bool(bundles_of(one.spec.execution.params))
+        return bool(one.spec.workload.bundles)
     declares = one.deployment_name == volume.deployment_name and one.key.endswith(
         f".{volume.allocation_name}"
     )
@@ -188,7 +188,7 @@ def bundles_used_by(owner_id: int | None) -> list[str]:
     """Return the ids of the owner's unfinished allocations that have uploaded files."""
     rows = Allocation.objects.filter(owner=owner_id).exclude(status__in=states.ALLOCATION_TERMINAL)
     found = rows.order_by("pk").values_list("pk", "spec__execution__params")
-    return [key for key, params in found if bundles_of(params or {})]
+    return [key for key, params in found if Workload.of(params).bundles]
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +213,7 @@ def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
     )
     placed = rows.select_related("deployment").only("name", "spec", "deployment__name")
     waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
-    users = [(row.pk, row.deployment_id, row.deployment.name, row.workload, False) for row in placed]
+    users = [(row.pk, row.deployment_id, row.deployment.name, row.declared, False) for row in placed]
     users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
     declared = [VolumeSpec("local", volume.destination)] if volume.deployment_name else []
     return [

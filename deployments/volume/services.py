@@ -85,9 +85,7 @@ def _earlier(owner: Identity, name: str) -> Iterator[tuple[tuple[VolumeSpec, ...
 
 def _images(ensemble: Ensemble) -> dict[str, str]:
     """Return the image of each allocation, without its registry, tag and digest."""
-    images = {
-        name: str(spec.execution.params.get("image", "")) for name, spec in ensemble.allocations.items()
-    }
+    images = {name: spec.workload.image for name, spec in ensemble.allocations.items()}
     return {
         name: image.partition("@")[0].rpartition("/")[2].partition(":")[0] for name, image in images.items()
     }
@@ -132,7 +130,7 @@ def refuse_second_writer(
 
 def writer_ending(allocation: Allocation) -> str:
     """Return which allocation of a deployment that is being stopped still writes to a volume of this one, or ""."""
-    wanted = _writable(allocation.workload)
+    wanted = _writable(allocation.declared)
     if not wanted:
         return ""
     rows = Allocation.objects.filter(
@@ -140,7 +138,7 @@ def writer_ending(allocation: Allocation) -> str:
     )
     ending = rows.filter(deployment__desired=states.Desired.STOP).exclude(deployment=allocation.deployment_id)
     for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
-        if shared := wanted & _writable(row.workload):
+        if shared := wanted & _writable(row.declared):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.
             same = row.deployment.name == allocation.deployment.name
             other = f"{row} of {row.deployment.name}" if same else "another deployment"

@@ -65,7 +65,7 @@ def unnamed_take(
         # Deployments of one name choose in turn.
         Node.objects.select_for_update(no_key=True).filter(pk=allocation.node_id).exists()
         names = {path: _take(allocation, path, make, inherit=inherit) for path in paths}
-        spec = allocation.workload
+        spec = allocation.declared
         named = [item for item in spec.volumes if not item.unnamed]
         items = [VolumeSpec("local", path, src=name, unnamed=True) for path, name in names.items()]
         allocation.spec = allocation_document(replace(spec, volumes=(*named, *items)))
@@ -101,7 +101,7 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
     # A replaced deployment that starts again has new instances, which must not begin with empty volumes.
     instances = deployment.instances.filter(name=allocation.name)
-    had = {item.src for one in instances for item in one.workload.volumes if item.unnamed}
+    had = {item.src for one in instances for item in one.declared.volumes if item.unnamed}
     found = next((row for row in rows if row.name in had), None)
     if found is not None and found.deployment_key in running:
         raise Refusal(
@@ -156,7 +156,7 @@ def note_unused(allocation: Allocation) -> None:
         deployment_name=deployment.name,
         delete_wanted=False,
     ).exclude(deployment_key__in=running.values("pk"))
-    mounted = {item.mount_destination for item in allocation.workload.volumes if item.unnamed}
+    mounted = {item.mount_destination for item in allocation.declared.volumes if item.unnamed}
     for row in rows:
         name, person = name_parts(row.name)
         # Deployments that ran side by side have left several volumes for one path.

@@ -95,7 +95,7 @@ def start(site: Site, build: Callable[[str, set[int]], None], tmp_path: Path) ->
         # The size of the chat page has no field.
         text = re.sub(r"ram: \{size: 2\}, disk: \{size: 5\}", "ram: {size: 0.25}, disk: {size: 0.25}", text)
         for allocation in parse(text).required().allocations.values():
-            params = allocation.execution.params
+            params = allocation.workload.document()
             build(str(params["image"]), set(params.get("expose", ())))
         folder = tmp_path / "folder"
         folder.mkdir()

@@ -13,9 +13,9 @@ from docker import DockerClient
 from deployments.image.rules import image_of
 from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.steps import label_of
+from workers.executors.order import ExecutionRequest
 from workers.files.context import Folder
 from workers.files.store import Store
 
@@ -43,7 +43,7 @@ class Build:
     def image_of(request: ExecutionRequest) -> str:
         """Return the name of the image that the node builds for a request."""
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
-        return image_of(request.params, node=request.node_did, **owner)
+        return image_of(request.workload, node=request.node_did, **owner)
 
 
 @pytest.fixture

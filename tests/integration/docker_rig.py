@@ -11,12 +11,14 @@ from typing import Any, TypeVar
 import pytest
 from docker import DockerClient
 
+from deployments.ensemble.workload.model import Workload
 from tests.support import services
-from workers.executors.base import Execution, ExecutionRequest, ExecutorError, State
+from workers.executors.base import Execution, ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.base_files import machine_layer
+from workers.executors.order import ExecutionRequest
 
 WAIT_S = 30.0
 T = TypeVar("T")
@@ -49,7 +51,7 @@ class Rig:
             "node_did": self.node,
             "owner_did": "did:key:owner",
             "type": "task",
-            "params": {"image": REFERENCE, "cmd": list(command)} | (params or {}),
+            "workload": Workload.of({"image": REFERENCE, "cmd": list(command)} | (params or {})),
             "cpu_centicores": 50,
             "ram_bytes": 64 << 20,
             "disk_bytes": 1 << 30,

@@ -13,8 +13,10 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.workload.model import Workload
 from tests.support.services import wait_for
-from workers.executors.base import Execution, ExecutionRequest, State
+from workers.executors.base import Execution, State
+from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
 
 QUICK = dataclasses.replace(NUMBERS, sandbox_check_s=0.2, sandbox_watch_s=0.1, sandbox_refused_forks_max=50)
@@ -40,7 +42,7 @@ class Bench:
             "node_did": self.node_did,
             "owner_did": "did:key:owner",
             "type": "task",
-            "params": params,
+            "workload": Workload.of(params),
             "cpu_centicores": 100,
             "ram_bytes": 64 * MIB,
             "disk_bytes": 64 * MIB,

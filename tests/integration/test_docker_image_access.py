@@ -17,9 +17,10 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.images import checks, marks, stock, supply
 from workers.executors.docker.images.base import REFERENCE
+from workers.executors.order import ExecutionRequest
 
 LOGIN = {"username": "user", "password": "secret"}
 STRANGER = "did:key:stranger"

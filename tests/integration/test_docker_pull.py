@@ -21,10 +21,11 @@ from docker.utils import parse_repository_tag
 from tests.integration.docker_registry import Registry, docker_config, push, push_platforms, registry, relay
 from tests.integration.docker_rig import Rig
 from tests.support.services import free_port
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.base import REFERENCE
+from workers.executors.order import Mount
 
 LOGIN = {"username": "user", "password": "secret"}
 

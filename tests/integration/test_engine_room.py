@@ -203,8 +203,9 @@ def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machi
     remove, seen = executor.remove, list[str]()
 
     def removing(execution_id: str) -> None:
-        reconciliation.take_up(node, runner)
-        seen.append(status_of(row))
+        if executor.inspect(execution_id).state is not State.GONE:
+            reconciliation.take_up(node, runner)
+            seen.append(status_of(row))
         remove(execution_id)
 
     monkeypatch.setattr(executor, "remove", removing)

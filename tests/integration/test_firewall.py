@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from deployments.ensemble.members.networks import IN_NETWORKS
+from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.rules.ports import PortBinding
 from node.firewall.rules.egress import Egress, Opening, Proof, Reach
 from tests.integration.docker_rig import wait_for

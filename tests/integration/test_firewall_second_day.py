@@ -14,7 +14,8 @@ from shlex import join
 import pytest
 from django.conf import LazySettings
 
-from deployments.ensemble.members.starting import PRE_START
+from deployments.ensemble.workload.hooks import PRE_START
+from deployments.ensemble.workload.model import Workload
 from dmsweb.testbed.shell import PATH, within
 from node.firewall.rules.egress import Egress, Opening, Proof
 from node.firewall.rules.standing import State as Standing
@@ -95,7 +96,9 @@ def test_the_first_act_of_a_build_a_hook_a_script_and_a_command_is_guarded(
     request = build(f"FROM {REFERENCE}\nCOPY dial /\nRUN sh /dial\n", *dial("command"), egress=egress)
     hooks = {PRE_START: [{"cmd": dial("hook")}]}
     scripts = (("setup", f"#!/bin/sh\n{join(dial('script'))}\n".encode()),)
-    node.docker.start(replace(request, params={**request.params, **hooks}, scripts=scripts))
+    node.docker.start(
+        replace(request, workload=Workload.of(request.workload.document() | hooks), scripts=scripts)
+    )
     node.ended(request.execution_id)
     said = node.text(request.execution_id).splitlines()
     for who in ("build", "hook", "script", "command"):

@@ -9,8 +9,8 @@ import pytest
 
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
-from workers.executors.base import Mount
 from workers.executors.docker.starting import volumes
+from workers.executors.order import Mount
 from workers.volume.folders import mounts
 
 

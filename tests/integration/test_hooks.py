@@ -17,6 +17,7 @@ from tests.integration.turns import Site, container, row, site
 from workers.executors.docker.hooks import running
 from workers.log.source import AllocationLogs
 from workers.runner import hooks
+from workers.runner.job import Job
 from workers.runner.request import request_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -103,7 +104,7 @@ def die_in_hook(site: Site, app: Allocation) -> None:
         return False
 
     with pytest.raises(Interrupted):
-        site.docker.start(replace(request_of(app), cancelled=cancelled, progress=lambda text: None))
+        site.docker.start(replace(request_of(Job(app)), cancelled=cancelled, progress=lambda text: None))
 
 
 @pytest.mark.parametrize("kind", ["pre_start", "post_start"])

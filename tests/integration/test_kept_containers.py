@@ -38,9 +38,10 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.executors.base import ExecutionRequest, ExecutorError, Mount, State
+from workers.executors.base import ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.rules.container import container_name
+from workers.executors.order import ExecutionRequest, Mount
 from workers.runner import reconciliation
 from workers.tasks.execute import remove_unwanted
 

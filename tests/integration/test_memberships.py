@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from deployments.allocation.rules.names import Layout, Naming
-from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.members.networks import Network, attachments_of
+from deployments.ensemble.workload.model import KEEP, Workload
+from deployments.ensemble.workload.networks import Network
 from deployments.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.require import require
@@ -43,7 +43,7 @@ class Node(Rig):
         )
 
     def serve(self, name: str, instance: str = "", **params: Any) -> str:
-        naming = Naming(name, (name,), places=attachments_of(params))
+        naming = Naming(name, (name,), places=Workload.of(params).attachments)
         allocation = f"{self.deployment}_node.{instance or name}"
         with self.machine.inside.entered():
             command = ("sh", "-c", SERVE, instance or name)

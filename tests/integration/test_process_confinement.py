@@ -14,7 +14,8 @@ import pytest
 from deployments.rules.ports import PortBinding
 from tests.integration.process_site import Bench, process_bench
 from tests.support.require import require
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
 from workers.executors.process import ProcessExecutor
 from workers.executors.process.shim import start_ticks
 
@@ -132,7 +133,7 @@ def test_a_preloaded_library_never_reaches_the_program_outside(bench: Bench, tmp
     _, log = bench.finish("true", params={"environment": [f"LD_PRELOAD={library}"]})
     warned = [line for line in log.splitlines() if "missing.so" in line]
     assert all(line.startswith("ERROR: ld.so") for line in warned)
-    ended, log = bench.finish("sh", "-c", "exit 0", params={"environment": {"PATH": "/nowhere:/bin"}})
+    ended, log = bench.finish("sh", "-c", "exit 0", params={"environment": ["PATH=/nowhere:/bin"]})
     assert ended.cause is Cause.COMPLETED, log
 
 

@@ -24,22 +24,25 @@ import dataclasses, json, pathlib, sys, time
 root, home, did, backend = sys.argv[1:]
 sys.path.insert(0, root)
 from deployments.outside import Command
-from workers.executors.base import ExecutionRequest, ExecutorError
+from workers.executors.base import ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
+from deployments.ensemble.workload.model import Workload
 executor = ProcessExecutor(did, pathlib.Path(home), backend=backend)
 found = executor.availability()
 answer = {"available": found.available, "detail": found.detail, "hint": found.hint}
 if found.available:
     request = ExecutionRequest(
         execution_id="one", allocation_id="a", deployment_id="d", attempt=1, node_did=did, owner_did=did,
-        type="task", params={"cmd": ["sh", "-c", "id -u; x=x; while :; do x=$x$x; done"]}, cpu_centicores=100,
+        type="task", workload=Workload(cmd=("sh", "-c", "id -u; x=x; while :; do x=$x$x; done")),
+        cpu_centicores=100,
         ram_bytes=32 << 20, disk_bytes=1 << 20, work_dir=pathlib.Path(home),
     )
     executor.start(request)
     answer["log"] = b"".join(executor.logs("one", stream="stdout", follow=True)).decode()
     answer["cause"] = executor.inspect("one").cause
     executor.remove("one")
-    executor.start(dataclasses.replace(request, execution_id="two", params={"cmd": ["sleep", "1000"]}))
+    executor.start(dataclasses.replace(request, execution_id="two", workload=Workload(cmd=("sleep", "1000"))))
     terminal = executor.open_terminal("two", Command(argv=("sh", "-c", "id -u; stty size"), tty=True, rows=11))
     said = b""
     while piece := terminal.read():

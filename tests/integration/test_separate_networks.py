@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from docker import APIClient, DockerClient
 
-from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.members.networks import IN_NETWORKS
+from deployments.ensemble.workload.model import KEEP
+from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.models import Deployment
 from deployments.services.stop import stop_ask
 from tests.integration.docker_rig import Rig
@@ -27,10 +27,11 @@ from tests.integration.test_take_over import (
 from tests.integration.turns import site
 from tests.support import runner as run
 from tests.support import versions
-from workers.executors.base import ExecutionRequest, ExecutorError, State
+from workers.executors.base import ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.names import routes
 from workers.executors.docker.names.subnets import subnets_of
+from workers.executors.order import ExecutionRequest
 
 __all__ = ["image", "shop", "site"]
 

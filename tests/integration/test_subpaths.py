@@ -12,9 +12,10 @@ import pytest
 from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, rig
-from workers.executors.base import ExecutorError, Mount
+from workers.executors.base import ExecutorError
 from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.starting import subpaths
+from workers.executors.order import Mount
 
 __all__ = ["rig"]
 

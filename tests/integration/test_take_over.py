@@ -23,7 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.change.services import change_apply, change_of
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.members.container import KEEP, UNNAMED
+from deployments.ensemble.workload.model import KEEP, UNNAMED
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask

@@ -53,7 +53,7 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     require("cgroup")
     require("bwrap" if request.param == "bwrap" else "userns")
     with process_bench(request.param) as bench:
-        name = bench.start(*LIVES, params={"environment": {"ANSWER": "a=42"}}).execution_id
+        name = bench.start(*LIVES, params={"environment": ["ANSWER=a=42"]}).execution_id
 
         def lines() -> str:
             texts = []

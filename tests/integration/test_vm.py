@@ -16,8 +16,9 @@ from deployments.outside import Command
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
-from workers.executors.base import Cause, ExecutionRequest, Mount, State
+from workers.executors.base import Cause, State
 from workers.executors.docker.rules.container import container_name
+from workers.executors.order import ExecutionRequest, Mount
 from workers.probes.kvm import group_of_kvm
 
 KEY = "ssh-ed25519 AAAAC3 somebody"

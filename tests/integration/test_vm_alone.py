@@ -8,13 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command
 from deployments.rules.ports import PortBinding
 from tests.integration.process_site import MIB, Bench
 from tests.support import guest
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
 from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
 
 
@@ -31,7 +33,7 @@ def test_a_guest_without_docker(tmp_path: Path) -> None:
     bench = Bench(executor, tmp_path / "home", "did:key:vm-alone")
     params = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "image": "/files/disk.raw"}
     request = bench.request(ram_bytes=300 * MIB, mounts=(Mount(files, "/files", read_only=True),))
-    request = replace(request, params=params)
+    request = replace(request, workload=Workload.of(params))
     with pytest.raises(ExecutorError, match="no network on this node"):
         executor.start(replace(request, ports=(PortBinding(0, 22),)))
     name = executor.start(request).execution_id

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from deployments.ensemble.workload.model import Workload
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support import boot_disks
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.timeout(BOOT_S + 60)
 
 
 def started(vm_rig: VmRig, **params: Any) -> str:
-    request = replace(vm_rig.machine(), params=params, ram_bytes=420 * MIB)
+    request = replace(vm_rig.machine(), workload=Workload.of(params), ram_bytes=420 * MIB)
     return vm_rig.vm.start(request).execution_id
 
 

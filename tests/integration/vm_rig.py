@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
+from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command
 from tests.integration.docker_rig import Rig
 from tests.support import guest
 from tests.support.require import require
-from workers.executors.base import ExecutionRequest, Mount
+from workers.executors.order import ExecutionRequest, Mount
 from workers.executors.vm import VmExecutor
 
 MIB = 1 << 20
@@ -40,7 +41,7 @@ class VmRig(Rig):
         given = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "expose": [80]} | params
         mounts = (Mount(self.files, "/files", read_only=True),)
         request = self.request(mounts=mounts, ram_bytes=300 * MIB, disk_bytes=64 * MIB, type="service")
-        return replace(request, params=given, cpu_centicores=100)
+        return replace(request, workload=Workload.of(given), cpu_centicores=100)
 
     def inside(self, execution_id: str, *argv: str) -> tuple[str, str, int]:
         """Run a command through the guest agent; return what it has written, and its exit code."""

@@ -14,21 +14,18 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from deployments.allocation.rules.names import Layout, Naming
-from deployments.ensemble.members.networks import Attachment, Network
-from deployments.ensemble.members.starting import Hook
-from deployments.formats.entries import Entry
-from deployments.image.rules import Ran
+from deployments.allocation.rules.names import Layout
+from deployments.ensemble.workload.hooks import Hook
+from deployments.ensemble.workload.networks import Network
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
-from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
+from workers.executors.order import ExecutionRequest, Unnamed
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
     from deployments.subnet.rules.wire import Plan, Report
@@ -81,129 +78,6 @@ class Availability:
     cannot: list[str] = field(default_factory=list)
     # A lasting digest of its container engine, if it can run the routers of private networks.
     router: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Mount:
-    """A folder for the execution. `workers.volume.folders` has already confined the host path `source`."""
-
-    source: Path
-    destination: str
-    read_only: bool = False
-    # A new volume: it begins with what the image has at `destination`, as with Docker's own volumes.
-    new: bool = False
-    nocopy: bool = False  # it begins empty all the same
-    # The folder inside `source` that appears. A workload may have made it a link, so the executor has to confine it.
-    subpath: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Inside:
-    """An execution before its start: its user (uid, gid), and the content of a file in it, None if there is none."""
-
-    user: tuple[int, int]
-    read: Callable[[str], Iterator[bytes] | None]
-
-
-# Returns a volume of the node for each path that an image or an ensemble declares as one.
-Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
-# Yields a tar archive to unpack at `/`.
-Archive = Callable[[Inside], Iterator[bytes]]
-BEGINS = "/.dms/volume"
-
-
-class Context(Protocol):
-    """The uploaded folder from which an image is built."""
-
-    def fetch(self) -> None:
-        """Bring the folder to this node. ExecutorError when it cannot be had."""
-
-    def read(self, path: str) -> bytes | None:
-        """Return the content of a small file in it; None if there is no such file."""
-
-    def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
-        """Yield a tar archive of the files in `own`, and of the `wanted` files and folders with all that is in them."""
-
-    def entries(self) -> Iterator[Entry]:
-        """Yield the files, folders and links that a build may use, each folder before its content."""
-
-    def content(self, entry: Entry) -> Iterator[bytes]:
-        """Yield the content of one of these files."""
-
-    def drop(self) -> None:
-        """Delete what this node has fetched and no longer needs."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExecutionRequest:
-    """Everything that an executor needs to start one attempt."""
-
-    execution_id: str
-    allocation_id: str
-    deployment_id: str
-    # Another deployment of the same owner, whose network it joins.
-    network_of: str = ""
-    attempt: int
-    node_did: str
-    # For a job of another site, the site's DID with the key of its person: see `node.volume.people.keeper`.
-    owner_did: str
-    type: str
-    # The executor that lists and watches the execution: two of them use the same engine.
-    executor: str = "docker"
-    # Not in texts about the request: they may contain secrets.
-    params: Mapping[str, Any] = field(repr=False)
-    cpu_centicores: int
-    ram_bytes: int
-    disk_bytes: int
-    # The most that it may use, if that is more than it reserves.
-    cpu_limit_centicores: int = 0
-    ram_limit_bytes: int = 0
-    disk_limit_bytes: int = 0
-    gpus: tuple[Mapping[str, Any], ...] = ()
-    ports: tuple[PortBinding, ...] = ()
-    mounts: tuple[Mount, ...] = ()
-    unnamed: Unnamed = lambda paths: ()
-    # With `keep_container`: the container of the attempt before may serve.
-    resumes: bool = True
-    # Files to put into the execution before it starts, by their place in it.
-    copies: tuple[tuple[str, Archive], ...] = ()
-    # The first files of new volumes, by their folders. Each archive puts them at `BEGINS`.
-    beginnings: tuple[tuple[Path, Archive], ...] = ()
-    # Each brings the files of a volume up to date before it starts, given its user (uid, gid).
-    merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
-    # The folder from which its image is built.
-    context: Context | None = None
-    # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
-    image: Ran = Ran()
-    ran: Callable[[Ran], None] = lambda image: None
-    # The id under which the engine finds that image, if the name does not lead to it.
-    image_id: str = ""
-    dns_name: str = ""
-    # Without it, the execution has all its names at once, and any address.
-    naming: Naming | None = None
-    # The subnets and fixed addresses that its ensemble has chosen on this node, also for other allocations.
-    chosen: tuple[Attachment, ...] = ()
-    # How far its deployment gets from this node.
-    egress: Egress = Egress()
-    # Raises ExecutorError unless the node has proved the firewall that this egress needs.
-    demand_proof: Callable[[], None] = lambda: None
-    hosts: Mapping[str, str] = field(default_factory=dict)
-    scripts: tuple[tuple[str, bytes], ...] = ()
-    work_dir: Path
-    allowances: frozenset[str] = frozenset()
-    # A container gets Docker's default rights, and not the tight set.
-    default_rights: bool = False
-    # Texts that no stored log of the execution may contain.
-    covers: Covers = field(default=Covers(), repr=False)
-    # A workload of another site must not use the registry logins of this machine's operator.
-    for_other_site: bool = False
-    # Another site has sent the workload.
-    of_other_site: bool = False
-    # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
-    too_large: Callable[[int], str] = lambda bytes_: ""
-    progress: Callable[[str], None] = lambda text: None
-    # This and `progress` raise `node.workers.stopping.Interrupted` when the start is left to another worker.
-    cancelled: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -288,8 +162,8 @@ class ExternalContainer:
     other_node: bool = False
 
 
-class Executor(Protocol):
-    """Runs executions of one kind. Every call has a time-out and raises only `ExecutorError`."""
+class Runtime(Protocol):
+    """Runs executions of one kind, and says what they use."""
 
     name: str
 
@@ -304,6 +178,9 @@ class Executor(Protocol):
         is no start, `remove_deployment` drops what is left.
         """
 
+    def gap(self, request: ExecutionRequest) -> str:
+        """Return why this machine cannot run the execution beside the one that it replaces, or ""."""
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the attempt, or adopt it when it already runs, and return once it runs."""
 
@@ -312,6 +189,9 @@ class Executor(Protocol):
 
     def executions(self, node_did: str) -> list[Execution]:
         """Return all executions with the node's label, running or not."""
+
+    def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
+        """Block and call `ended(execution_id)` whenever one of the node's executions ends, until `stop`."""
 
     def before_stop(
         self,
@@ -327,35 +207,8 @@ class Executor(Protocol):
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Ask the execution to end, and kill it after `grace_s`. Harmless when it has ended or is gone."""
 
-    def gap(self, request: ExecutionRequest) -> str:
-        """Return why this machine cannot run the execution beside the one that it replaces, or ""."""
-
-    def arrange(self, deployment_id: str, layout: Layout) -> None:
-        """Make the deployment's names and fronts what the layout says. Harmless when they are."""
-
-    def join(self, wish: Membership) -> Report:
-        """Carry out this machine's part of a plan, and return its report. Cheap when nothing has changed."""
-
-    def leave(self, deployment_id: str) -> None:
-        """Undo `join`. The deployment's executions go on, with the names of this machine."""
-
-    def joined(self) -> list[str]:
-        """Return the deployments for which `leave` has something to do. It asks no engine."""
-
-    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
-        """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""
-
-    def listening(self, execution_id: str) -> frozenset[str] | None:
-        """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""
-
-    def bridges_are_elsewhere(self) -> bool:
-        """Say whether the executions' bridges are known not to be this machine's, even if one has their addresses."""
-
-    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
-        """Connect to a port of the execution without its bridge. OSError is the execution's answer."""
-
-    def remove(self, execution_id: str) -> None:
-        """Remove the execution and whatever only it uses. Harmless when it is gone."""
+    def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
+        """Kill the execution at once, and remember the cause so that `inspect` returns it."""
 
     def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
         """Copy what an ended execution has in volumes that would go with it into those that `unnamed` gives.
@@ -363,26 +216,24 @@ class Executor(Protocol):
         It calls `alive` meanwhile, and raises NotRescued if that is impossible.
         """
 
-    def deployments(self, node_did: str) -> list[str]:
-        """Return the node's deployments for which a shared resource, such as a network, still exists."""
+    def remove(self, execution_id: str) -> None:
+        """Remove the execution and whatever only it uses. Harmless when it is gone."""
 
-    def guard(self, deployment_id: str, egress: Egress) -> None:
-        """Say how far the deployment gets, before its networks are made. `start` does so, too."""
+    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+        """Return what each running execution uses, without those that the executor cannot measure quickly."""
 
-    def prepare_deployment(self, deployment_id: str) -> None:
-        """Create what the deployment's executions will share, such as a network. `start` does so, too, if need be."""
+    def disk_used_bytes(self, execution_id: str) -> int:
+        """Return the bytes that the execution has written to its own disk."""
 
-    def stand_by(self, *, wanted: bool) -> None:
-        """Prepare a spare, such as a network, for the next deployment. Remove the spare if it is not `wanted`.
+    def fullest_folder(self, execution_id: str) -> str:
+        """Return the folder of its own disk in which an execution has written most; an empty text if unknown."""
 
-        The call is cheap if no deployment has taken the spare.
-        """
+    def external_containers(self, node_did: str) -> list[ExternalContainer]:
+        """Return the engine's containers without this node's label, running or stopped."""
 
-    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
-        """Remove what the deployment's executions shared, such as a network. Harmless when it is gone.
 
-        The ended containers of the allocations `kept` stay.
-        """
+class Streams(Protocol):
+    """Opens what people read of an execution, or type into it."""
 
     def logs(
         self,
@@ -399,18 +250,6 @@ class Executor(Protocol):
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[Piece]]:
         """Yield the log with the time and the stream of each piece. The search of `query` is ignored."""
-
-    def disk_used_bytes(self, execution_id: str) -> int:
-        """Return the bytes that the execution has written to its own disk."""
-
-    def fullest_folder(self, execution_id: str) -> str:
-        """Return the folder of its own disk in which an execution has written most; an empty text if unknown."""
-
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
-        """Return what each running execution uses, without those that the executor cannot measure quickly."""
-
-    def external_containers(self, node_did: str) -> list[ExternalContainer]:
-        """Return the engine's containers without this node's label, running or stopped."""
 
     def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
@@ -440,8 +279,55 @@ class Executor(Protocol):
     def end_terminal(self, execution_id: str, handle: str) -> None:
         """End the processes of a terminal whose process on this side has died. Harmless when none is left."""
 
-    def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
-        """Kill the execution at once, and remember the cause so that `inspect` returns it."""
+    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+        """Connect to a port of the execution without its bridge. OSError is the execution's answer."""
 
-    def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
-        """Block and call `ended(execution_id)` whenever one of the node's executions ends, until `stop`."""
+
+class Networking(Protocol):
+    """Keeps the networks, names and ports that the executions of a deployment share."""
+
+    def guard(self, deployment_id: str, egress: Egress) -> None:
+        """Say how far the deployment gets, before its networks are made. `start` does so, too."""
+
+    def prepare_deployment(self, deployment_id: str) -> None:
+        """Create what the deployment's executions will share, such as a network. `start` does so, too, if need be."""
+
+    def stand_by(self, *, wanted: bool) -> None:
+        """Prepare a spare, such as a network, for the next deployment. Remove the spare if it is not `wanted`.
+
+        The call is cheap if no deployment has taken the spare.
+        """
+
+    def deployments(self, node_did: str) -> list[str]:
+        """Return the node's deployments for which a shared resource, such as a network, still exists."""
+
+    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
+        """Remove what the deployment's executions shared, such as a network. Harmless when it is gone.
+
+        The ended containers of the allocations `kept` stay.
+        """
+
+    def arrange(self, deployment_id: str, layout: Layout) -> None:
+        """Make the deployment's names and fronts what the layout says. Harmless when they are."""
+
+    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+        """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""
+
+    def listening(self, execution_id: str) -> frozenset[str] | None:
+        """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""
+
+    def bridges_are_elsewhere(self) -> bool:
+        """Say whether the executions' bridges are known not to be this machine's, even if one has their addresses."""
+
+    def join(self, wish: Membership) -> Report:
+        """Carry out this machine's part of a plan, and return its report. Cheap when nothing has changed."""
+
+    def leave(self, deployment_id: str) -> None:
+        """Undo `join`. The deployment's executions go on, with the names of this machine."""
+
+    def joined(self) -> list[str]:
+        """Return the deployments for which `leave` has something to do. It asks no engine."""
+
+
+class Executor(Runtime, Streams, Networking, Protocol):
+    """All three, for one kind of workload. Every call has a time-out and raises only `ExecutorError`."""

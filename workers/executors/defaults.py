@@ -7,22 +7,15 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from deployments.allocation.rules.names import Layout
-from deployments.ensemble.members.starting import Hook
+from deployments.ensemble.workload.hooks import Hook
 from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
 from deployments.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
-from workers.executors.base import (
-    Cause,
-    ExecutionRequest,
-    Executor,
-    ExecutorError,
-    ExternalContainer,
-    Membership,
-    Unnamed,
-)
+from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Membership
+from workers.executors.order import ExecutionRequest, Unnamed
 
 if TYPE_CHECKING:
     from deployments.subnet.rules.wire import Report

@@ -18,16 +18,9 @@ from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
-from workers.executors.base import (
-    Availability,
-    Cause,
-    Execution,
-    ExecutionRequest,
-    ExecutorError,
-    State,
-    Stats,
-)
+from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
+from workers.executors.order import ExecutionRequest
 
 LOOK_S = 0.5
 
@@ -66,7 +59,7 @@ class NullExecutor(Defaults):
     def start(self, request: ExecutionRequest) -> Execution:
         """Write the execution's file, unless it exists."""
         if self._read(request.execution_id) is None:
-            seconds = float(request.params.get("seconds") or 0.0)
+            seconds = float(str(request.workload.other.get("seconds") or 0))
             if request.type == AllocationType.TASK and not seconds:
                 seconds = 0.001
             self._write(
@@ -76,7 +69,7 @@ class NullExecutor(Defaults):
                     "deployment": request.deployment_id,
                     "started": time.time(),
                     "seconds": seconds,
-                    "exit_code": int(request.params.get("exit_code") or 0),
+                    "exit_code": int(str(request.workload.other.get("exit_code") or 0)),
                 },
             )
         return self.inspect(request.execution_id)

@@ -20,8 +20,6 @@ from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import dockerfile_of
-from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
 from deployments.ensemble.members.volumes import folders_needed
 from deployments.formats.bundle import batches, sized_chunks
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
@@ -29,7 +27,8 @@ from deployments.models import Allocation
 from node.workers.locks import locked_if_free
 from node.workers.rules import on_worker_node
 from node.workers.stopping import pause
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest, Mount
 from workers.files.context import Folder
 from workers.files.downloads import downloaded
 from workers.files.merging import folder_made
@@ -50,39 +49,38 @@ Result = TypeVar("Result")
 def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
     """Return the request with the allocation's bundles and downloads. ExecutorError when they cannot be had."""
     request = _with_downloads(request)
-    if bundles_of(request.params):
+    if request.workload.bundles:
         request = _with_bundles(request, allocation)
     volumes = {mount.destination: mount.source for mount in request.mounts}
     folders = [
         partial(folder_made, volumes[place], path, request.cancelled)
-        for place, path in folders_needed(allocation.workload.volumes)
+        for place, path in folders_needed(allocation.declared.volumes)
         if place in volumes
     ]
     return replace(request, merges=(*request.merges, *folders))
 
 
 def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
-    items = [item for item in request.params.get(FILES) or () if item.get(BUNDLE)]
+    items = [item for item in request.workload.files if item.bundle]
     store = Store.of(settings.DMS_HOME.root, allocation.keeper)
     source = source_of(allocation)
     volumes = {mount.destination: mount for mount in request.mounts}
     # A node that can fetch parts again drops them after their use, but not those that the start still has to copy.
-    copied = {item[BUNDLE] for item in items if item["path"] in volumes or not item.get("read_only", True)}
-    if build := request.params.get(BUILD):
-        digest = str(build[CONTEXT])
+    copied = {item.bundle for item in items if item.path in volumes or not item.read_only}
+    if build := request.workload.build:
+        digest = build.context
         # Only an image that does not exist yet needs its folder.
         fetch = partial(_obtained, request, store, digest, source, partial(store.verify, digest))
-        dockerfile = dockerfile_of(build)
         folder = Folder(
-            store, digest, fetch, again=source is not None and digest not in copied, dockerfile=dockerfile
+            store, digest, fetch, again=source is not None and digest not in copied, dockerfile=build.path
         )
         request = replace(request, context=folder)
     mounts, copies, beginnings, merges = list(request.mounts), [], [], []
     for item in items:
-        digest, place = str(item[BUNDLE]), str(item["path"])
+        digest, place = item.bundle, item.path
         store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, request.node_did)
         volume = volumes.get(place)
-        if volume is None and item.get("read_only", True):
+        if volume is None and item.read_only:
             tree = _obtained(request, store, digest, source, partial(tree_of, store, digest))
             mounts.append(Mount(tree, place, read_only=True))
             if source is not None and digest not in copied:
@@ -90,7 +88,7 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
         elif volume is None:
             _obtained(request, store, digest, source, partial(store.verify, digest))
             # The command must be able to write to the folder in which it works.
-            own = place == request.params.get("working_directory")
+            own = place == request.workload.working_directory
             copies.append((place, partial(archive, store, digest, place, own=own)))
         elif volume.new:
             _obtained(request, store, digest, source, partial(store.verify, digest))
@@ -109,14 +107,14 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
 
 def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:
     """Return the request with the files that the node downloads, which all workloads of the machine share."""
-    asked = [file for file in request.params.get(FILES) or () if file.get(URL)]
+    asked = [file for file in request.workload.files if file.url]
     mounts = []
     for file in asked:
         try:
             place = downloaded(
                 Store.of(settings.DMS_HOME.root, request.node_did),
-                str(file[URL]),
-                str(file[CHECKSUM]),
+                file.url,
+                file.checksum,
                 say=request.progress,
                 stopped=request.cancelled,
                 too_large=request.too_large,
@@ -124,7 +122,7 @@ def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:
         except Refusal as refusal:
             cause = Cause.STOPPED if refusal.code == "stopped" else Cause.START_FAILED
             raise ExecutorError(cause, refusal.told) from None
-        mounts.append(Mount(place, str(file["path"]), read_only=True))
+        mounts.append(Mount(place, file.path, read_only=True))
     return replace(request, mounts=(*request.mounts, *mounts)) if mounts else request
 
 

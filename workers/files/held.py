@@ -28,14 +28,14 @@ from deployments.models import Allocation
 from node.models import Node
 from workers.browse.kept import facts_of
 from workers.browse.tree import CHUNK_BYTES
-from workers.executors.base import Cause, Executor, ExecutorError
+from workers.executors.base import Cause, ExecutorError, Runtime, Streams
 from workers.log.retention import Kept, too_much
 
 # Each execution counts as at least this large, which bounds their number.
 SMALLEST_BYTES: Final = 1 << 30
 
 
-def size_of(allocation: Allocation, executor: Executor) -> int:
+def size_of(allocation: Allocation, executor: Runtime) -> int:
     """Return the bytes with which an execution counts while it stays."""
     try:
         return max(executor.disk_used_bytes(allocation.execution_id), SMALLEST_BYTES)
@@ -78,7 +78,7 @@ class Packing:
 
     handle = ""
 
-    def __init__(self, executor: Executor, execution_id: str, path: str, top: str) -> None:
+    def __init__(self, executor: Streams, execution_id: str, path: str, top: str) -> None:
         self._lock = threading.Lock()
         self._code = 0
         self._entries = _entries(executor.packed(execution_id, path)[1], os.fsencode(top))

@@ -13,7 +13,6 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.container import BUNDLE, FILES
 from deployments.models import Allocation
 from deployments.rules.states import Desired
 from deployments.services.timeline import node_notice
@@ -27,10 +26,10 @@ from workers.volume.folders import owner_folder
 
 def bundles_in(instance: Allocation) -> dict[str, tuple[str, str]]:
     """Return the place and the digest of the bundle that each of an instance's volumes has to hold, by its name."""
-    spec = instance.workload
-    digests = {file["path"]: file.get(BUNDLE) for file in spec.execution.params.get(FILES) or ()}
+    spec = instance.declared
+    digests = {file.path: file.bundle for file in spec.workload.files}
     return {
-        volume.folder: (volume.mount_destination, str(digest))
+        volume.folder: (volume.mount_destination, digest)
         for volume in spec.volumes
         if is_named(volume) and (digest := digests.get(volume.mount_destination))
     }

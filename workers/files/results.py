@@ -37,7 +37,7 @@ from deployments.formats.results import Left, lost, still_held
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
 from node.workers.stopping import leave_if_stopping, pause
-from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
 from workers.files.held import size_of
 from workers.log.storage import RESULTS, attempt_folder, kept_attempts
 
@@ -67,11 +67,11 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
     about once a second, with the progress.
     """
-    if not allocation.workload.results:
+    if not allocation.declared.results:
         return True
     ran = allocation.status == Allocation.Status.RUNNING
-    directory = allocation.workload.execution.params.get("working_directory") or ""
-    paths = [posixpath.join(directory, path) for path in allocation.workload.results]
+    directory = allocation.workload.working_directory
+    paths = [posixpath.join(directory, path) for path in allocation.declared.results]
     archive = attempt_folder(allocation, allocation.attempt) / RESULTS
     for unfinished in archive.parent.glob(f".{RESULTS}*"):
         unfinished.unlink(missing_ok=True)
@@ -156,7 +156,7 @@ class Archive:
                 self._file.flush()
                 os.fsync(self._file.fileno())  # the execution is removed next
 
-    def add(self, executor: Executor, execution_id: str, path: str) -> None:
+    def add(self, executor: Streams, execution_id: str, path: str) -> None:
         """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
         start, size, count = self._file.tell(), self.size, self._count
         for number in range(TRIES):

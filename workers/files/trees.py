@@ -23,7 +23,7 @@ from deployments.formats.entries import (
     nanoseconds_of,
     text_of,
 )
-from workers.executors.base import BEGINS, Inside
+from workers.executors.order import BEGINS, Inside
 from workers.files.seeds import User, seed_note
 from workers.files.store import TREE, Store
 

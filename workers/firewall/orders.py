@@ -7,10 +7,10 @@ from django.conf import settings
 from deployments.firewall.selectors import egress_of
 from deployments.models import Deployment
 from node.selectors import local_node
-from workers.executors.base import Executor
+from workers.executors.base import Networking
 
 
-def guard(executor: Executor, deployment_id: str) -> None:
+def guard(executor: Networking, deployment_id: str) -> None:
     """Let the executor make networks with a latch for a deployment that needs the firewall. Raise ExecutorError."""
     if settings.FIREWALL and (deployment := Deployment.objects.filter(pk=deployment_id).first()):
         executor.guard(deployment_id, egress_of(deployment, local_node()))

@@ -18,7 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
 from deployments.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
 from deployments.ensemble.model import HealthcheckSpec
-from workers.executors.base import Cause, Executor, ExecutorError
+from workers.executors.base import Cause, Executor, ExecutorError, Streams
 from workers.executors.commands import TookTooLong
 from workers.health.connection import NotAnAllocation, Wire, connected
 from workers.health.listeners import loopback_advice
@@ -93,7 +93,7 @@ def _since(began: float) -> str:
     return health.milliseconds(time.monotonic() - began)
 
 
-def _command(asked: Asked, executor: Executor, began: float, timeout_s: float) -> Answer:
+def _command(asked: Asked, executor: Streams, began: float, timeout_s: float) -> Answer:
     limit = NUMBERS.health_answer_max_bytes
     code, output = executor.run_inside(
         asked.execution_id, asked.spec.exec, timeout_s=timeout_s, max_bytes=limit + 1

@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from workers.executors.base import Executor
+from workers.executors.base import Executor, Networking
 
 SO_BINDTODEVICE = 25  # socket.SO_BINDTODEVICE where Python was built without it
 
@@ -73,7 +73,7 @@ def bridge_of(address: str) -> str:
     return found
 
 
-def bridge_to(executor: Executor, address: str) -> str | None:
+def bridge_to(executor: Networking, address: str) -> str | None:
     """Return the bridge that leads to an execution's address, or None if only a tunnel through its engine does."""
     if address and executor.bridges_are_elsewhere():
         return None

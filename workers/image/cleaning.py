@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from django.conf import settings
 from django.utils import timezone
@@ -17,6 +17,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import RegistryLogin
 from deployments.image.kept import images_kept_on, images_running, images_scheduled_on
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.secret.services import login_of
@@ -36,7 +38,8 @@ from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node
 from node.wake import node_queue
 from node.workers.rules import on_worker_node
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.registry import executors
 from workers.runtime.pool import send_once
 
@@ -206,10 +209,10 @@ def _delete(node: Node, stock: Stock, one: Seen, *, asked: bool) -> int:
     return one.size_bytes
 
 
-def _login(row: Image) -> dict[str, Any]:
+def _login(row: Image) -> RegistryLogin | None:
     """Return the login of the person who wants the image. Only the host node can read it."""
     if row.owner is None or on_worker_node():
-        return {}
+        return None
     return login_of(row.owner, row.wanted)
 
 
@@ -229,7 +232,7 @@ def pull(node: Node, stock: Stock, row: Image) -> None:
         node_did=node.identity.did,
         owner_did=row.owner.did if row.owner else "",
         type=AllocationType.TASK,
-        params={"image": row.wanted, "pull_policy": "always", **_login(row)},
+        workload=Workload(image=row.wanted, pull_policy="always", registry_login=_login(row)),
         cpu_centicores=0,
         ram_bytes=0,
         disk_bytes=0,

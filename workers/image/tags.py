@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.workload.model import Workload
 from workers.executors.base import ExecutorError
 
 
-def digest_of(params: Mapping[str, Any]) -> str:
+def digest_of(workload: Workload) -> str:
     """Return the digest that its registry has for the image of an execution. Raise Refusal if it does not tell."""
     # Imported here, because only this needs the engine's library.
     from workers.executors.docker.folders import ENGINE
     from workers.executors.docker.images.checks import digest_now
 
     try:
-        return digest_now(ENGINE, params)
+        return digest_now(ENGINE, workload)
     except ExecutorError as error:
         raise Refusal("tag_unknown", error.detail, status=409) from None

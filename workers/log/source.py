@@ -64,7 +64,7 @@ class AllocationLogs:
             batches = self._of_site(allocation, query, stopped)
         else:
             batches = _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
-        if secrets_of(allocation.workload):
+        if secrets_of(allocation.declared):
             batches = shown(batches, partial(covers_of, allocation), exact=query.exact)
         return rendered(
             batches,

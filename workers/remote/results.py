@@ -184,7 +184,7 @@ class AllocationResults:
 def comes(allocation: Allocation, now: datetime) -> bool:
     """Say whether the results of an allocation on another node or site are still on their way."""
     if (
-        not allocation.workload.results
+        not allocation.declared.results
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
         or not (on_other_node(allocation.node) or site_of(allocation))

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.assignments import Ended, Ending
-from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
+from deployments.ensemble.workload.model import GRACE_MAX_S
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules.states import Desired
@@ -40,7 +40,7 @@ GONE: Final = Ending(Cause.GONE, "its container or sandbox no longer exists, and
 def stop(job: Job) -> Steps:
     """Stop an instance within its grace period."""
     allocation = job.allocation
-    asked_ns = allocation.workload.execution.params.get(GRACE)
+    asked_ns = allocation.workload.stop_grace_period
     usual_s = NUMBERS.allocation_stop_grace_s if asked_ns is None else min(float(asked_ns) / 1e9, GRACE_MAX_S)
     grace_s = stop_grace_s(allocation, timezone.now(), usual_s)
     try:
@@ -103,9 +103,9 @@ def finish(job: Job, ending: Ending) -> Steps:
     if not receipt.stored:
         remove_soon(allocation)
         return
-    if allocation.workload.fronted or allocation.deployment.desired == Desired.RUN:
+    if allocation.declared.fronted or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
-    if on_worker_node() and allocation.workload.results:
+    if on_worker_node() and allocation.declared.results:
         send(KEEP_RESULTS, allocation.pk, queue=NETWORK)
     try:
         remove_unless_kept(allocation, executor_of(allocation))

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from django.utils import timezone
 
-from deployments.ensemble.members.starting import PRE_STOP, PRE_STOP_LEAST_S, hooks_of
+from deployments.ensemble.workload.hooks import PRE_STOP_LEAST_S
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.secret.services import covers_of
 from deployments.services.timeline import node_notice
 from node.allowance.services import allowed_to
-from workers.executors.base import Executor
+from workers.executors.base import Runtime
 from workers.runner.job import Job
 
 
-def before_stop(job: Job, executor: Executor, grace_s: float) -> None:
+def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
     """Run the hooks of an instance that runs, and put a failure on the timeline.
 
     Together they get its grace period, but at least `PRE_STOP_LEAST_S`. The end of its lease cuts them short.
     """
     allocation = job.allocation
-    spec = allocation.workload
-    hooks = hooks_of(spec.execution.params, PRE_STOP) if spec.executor == "docker" else []
+    spec = allocation.declared
+    hooks = spec.workload.hooks_before_stop if spec.executor == "docker" else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
         return
     within_s, covers = max(grace_s, PRE_STOP_LEAST_S), covers_of(allocation)

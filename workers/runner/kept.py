@@ -8,11 +8,10 @@ from datetime import datetime
 from django.utils import timezone
 
 from deployments.allocation.services.kept import containers_kept
-from deployments.ensemble.members.container import KEEP
 from deployments.models import Allocation
 from node.machine.services.kept import kept_forget
 from node.models import KeptContainer, Node
-from workers.executors.base import Executor, State
+from workers.executors.base import Executor, Runtime, State
 
 
 def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
@@ -21,7 +20,7 @@ def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
         _measure(allocation, executor, allocation.execution_id)
 
 
-def remove_unless_kept(allocation: Allocation, executor: Executor) -> None:
+def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
     """Remove the execution of an attempt whose end is recorded, unless it stays."""
     if not _may_stay(allocation):
         executor.remove(allocation.execution_id)
@@ -42,10 +41,10 @@ def kept_compare(node: Node, executor: Executor, there: Mapping[str, str], liste
 
 
 def _may_stay(allocation: Allocation) -> bool:
-    return bool(allocation.workload.execution.params.get(KEEP) or allocation.held_bytes)
+    return bool(allocation.workload.keep_container or allocation.held_bytes)
 
 
-def _measure(allocation: Allocation, executor: Executor, execution_id: str) -> None:
+def _measure(allocation: Allocation, executor: Runtime, execution_id: str) -> None:
     KeptContainer.objects.update_or_create(
         node_id=allocation.node_id,
         allocation_id=allocation.pk,

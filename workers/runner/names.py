@@ -65,7 +65,7 @@ def follow(allocation: Allocation) -> None:
     if allocation.executor not in WITH_NAMES:
         return
     with _or_later(deployment.pk):
-        if deployment.running_at is not None or allocation.ports or allocation.workload.fronted:
+        if deployment.running_at is not None or allocation.ports or allocation.declared.fronted:
             _arrange_here(deployment.pk)
         if deployment.has_subnet:
             joining.follow(deployment.pk)

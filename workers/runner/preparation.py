@@ -7,11 +7,10 @@ from functools import partial
 from deployments.allocation.rules.assignments import Prepared
 from deployments.allocation.rules.readiness import UNKNOWN
 from deployments.allocation.services.names import copies_of
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
 from deployments.rules.versions import ONE_WRITER
-from workers.executors.base import ExecutionRequest
+from workers.executors.order import ExecutionRequest
 from workers.files.fetching import with_files
 from workers.image.cleaning import with_room
 from workers.log.source import Attempt, keep_logs
@@ -29,14 +28,14 @@ def prepare(job: Job) -> Prepared:
     attempt = job.allocation
     request = with_secrets(with_files(request_of(job, make_folders=False), attempt), attempt)
     with_room(attempt.node, partial(executor_of(attempt).prepare, request))
-    if request.params.get(BUILD) and Attempt(attempt, attempt.attempt).wrote():
+    if request.workload.build and Attempt(attempt, attempt.attempt).wrote():
         keep_logs(attempt)  # it may never start
     if attempt.deployment.running_at is None:
         return Prepared(**attempt_of(attempt))
     running = attempt.deployment.allocations.filter(node=attempt.node_id, status=Allocation.Status.RUNNING)
     before = running.filter(name=attempt.name).first()
     # A further copy opens the ports of the others. The members of a group have different tasks.
-    like = before or (None if attempt.workload.group else running.filter(copies_of(attempt)).first())
+    like = before or (None if attempt.declared.group else running.filter(copies_of(attempt)).first())
     gap = _gap(attempt, before, request) if before and attempt.name not in attempt.in_way else ""
     return Prepared(**attempt_of(attempt), open_before=_ports_expected(attempt, like), gap=gap)
 
@@ -44,14 +43,14 @@ def prepare(job: Job) -> Prepared:
 def _ports_expected(attempt: Allocation, like: Allocation | None) -> tuple[str, ...]:
     """Return the ports that an instance of an update has to open, because one `like` it has them open."""
     if like is None:
-        return (UNKNOWN,) if attempt.workload.copy_of and not attempt.workload.group else ()
+        return (UNKNOWN,) if attempt.declared.copy_of and not attempt.declared.group else ()
     ports = executor_of(attempt).listening(like.execution_id) if like.executor == attempt.executor else None
     return tuple(sorted(ports or ()))
 
 
 def _gap(attempt: Allocation, before: Allocation, request: ExecutionRequest) -> str:
     """Return why the instance before has to end first, as far as only this node knows it."""
-    order = (attempt.workload.update or UpdateSpec()).order
-    if order != START_FIRST and any(volume.unnamed for volume in before.workload.volumes):
+    order = (attempt.declared.update or UpdateSpec()).order
+    if order != START_FIRST and any(volume.unnamed for volume in before.declared.volumes):
         return ONE_WRITER
     return executor_of(attempt).gap(request)

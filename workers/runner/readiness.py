@@ -11,7 +11,7 @@ from deployments.allocation.rules import readiness
 from deployments.allocation.services.uptime import allocations_up, not_up, settling
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from workers.executors.base import Executor, ExecutorError, State
+from workers.executors.base import ExecutorError, Networking, State
 from workers.executors.registry import executors
 from workers.runner.job import Job
 from workers.runner.names import arrange
@@ -48,7 +48,7 @@ def settle(job: Job) -> None:
     job.pause_s = NUMBERS.sweep_idle_s if stuck and not opening else NUMBERS.allocation_port_look_s
 
 
-def _awaited(row: Allocation, executor: Executor, now: datetime) -> str:
+def _awaited(row: Allocation, executor: Networking, now: datetime) -> str:
     """Return the port that an instance of an update has yet to open, or "". A health check says more than ports."""
     if row.open_before is None or row.health or (now_open := executor.listening(row.execution_id)) is None:
         return ""

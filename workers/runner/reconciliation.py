@@ -33,7 +33,7 @@ from node.models import Node
 from node.selectors import onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
-from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
+from workers.executors.base import Cause, Execution, Executor, ExecutorError, Networking, Runtime, State
 from workers.executors.registry import executors
 from workers.files.held import held_expire
 from workers.log.storage import keep_logs
@@ -162,7 +162,7 @@ def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution],
         kept_compare(node, executor, there, listed_at)
 
 
-def _give_up(executor: Executor, execution: Execution, *, kept: bool) -> None:
+def _give_up(executor: Runtime, execution: Execution, *, kept: bool) -> None:
     """End an execution that no row wants, store its log, and remove it unless it is kept.
 
     The site may have written it off while this node was away. Then nobody has stored its log yet.
@@ -179,7 +179,7 @@ def _give_up(executor: Executor, execution: Execution, *, kept: bool) -> None:
         executor.remove(execution.execution_id)
 
 
-def _remove_shared(executor: Executor, node: Node) -> None:
+def _remove_shared(executor: Networking, node: Node) -> None:
     """Remove the networks that ended deployments left behind because their clean-up failed or never ran."""
     for deployment_id in executor.deployments(node.identity.did):
         if not Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():

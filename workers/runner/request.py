@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -9,8 +10,6 @@ from django.conf import settings
 
 from deployments.allocation.rules.names import chosen_beside, naming_of
 from deployments.ensemble.document import volume_document
-from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
-from deployments.ensemble.members.starting import PRE_START
 from deployments.ensemble.model import AllocationSpec
 from deployments.firewall.selectors import egress_of, environment_behind
 from deployments.image.kept import image_ran, image_to_run
@@ -24,12 +23,8 @@ from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
 from node.firewall.declining import WITH_NETWORK
 from node.firewall.rules.egress import Egress, Reach
-from workers.executors.base import (
-    Cause,
-    ExecutionRequest,
-    Executor,
-    ExecutorError,
-)
+from workers.executors.base import Cause, Executor, ExecutorError
+from workers.executors.order import ExecutionRequest, WorkOrder
 from workers.executors.registry import executors
 from workers.firewall.watch import demand_proof
 from workers.image.cleaning import full_for
@@ -56,9 +51,22 @@ def executor_of(allocation: Allocation) -> Executor:
 
 
 def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
-    """Return the request that tells the executor how to start the allocation, and make the folders of its volumes."""
+    """Return the work order of a job's instance, with the calls by which its start asks and reports."""
     allocation = job.allocation
-    spec = allocation.workload
+    order = order_for(allocation, make_folders=make_folders)
+    return replace(
+        ExecutionRequest.of(order),
+        demand_proof=partial(demand_proof, allocation.node),
+        ran=partial(image_ran, allocation, order.image),
+        too_large=partial(full_for, allocation.node, allocation.owner_id),
+        progress=job.say,
+        cancelled=job.cancelled,
+    )
+
+
+def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder:
+    """Return the work order for the present attempt of an instance, and make the folders of its volumes."""
+    spec = allocation.declared
     granted = allocation.resources
     most = most_of(allocation)
     scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
@@ -72,26 +80,27 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
         allowances=allowances,
         make=make_folders,
     )
-    image = image_to_run(allocation)
-    personal = partial(as_person, allocation=allocation, mounts=mounted, home=settings.DMS_HOME.root)
-    params = personal(spec.execution.params)
-    if spec.executor == "docker" and PRE_START in params:  # their containers have the same folders
-        params = {**params, PRE_START: [personal(hook) for hook in params[PRE_START]]}
-    egress = _egress(allocation, joined)
-    if variables := params.get("environment"):
-        params = {**params, "environment": environment_behind(egress, allocation, [*map(str, variables)])}
-    return ExecutionRequest(
+    egress, home = _egress(allocation, joined), settings.DMS_HOME.root
+    workload = replace(
+        as_person(spec.workload, allocation, mounted, home),
+        # Their containers have the same folders.
+        pre_start=tuple(as_person(hook, allocation, mounted, home) for hook in spec.workload.pre_start),
+    )
+    if workload.environment:
+        workload = replace(
+            workload, environment=tuple(environment_behind(egress, allocation, workload.environment))
+        )
+    return WorkOrder(
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
         deployment_id=allocation.deployment_id,
         network_of=joined.pk if joined else "",
         egress=egress,
-        demand_proof=partial(demand_proof, allocation.node),
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
         owner_did=allocation.keeper,
         type=allocation.type,
-        params=params,
+        workload=workload,
         cpu_centicores=granted.cpu_centicores,
         ram_bytes=granted.ram_bytes,
         disk_bytes=granted.disk_bytes,
@@ -103,8 +112,7 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
         mounts=mounted,
         # With the files that have filled its disk, it would end again at once.
         resumes=allocation.reason != Cause.DISK_LIMIT,
-        image=image,
-        ran=partial(image_ran, allocation, image),
+        image=image_to_run(allocation),
         dns_name=allocation.dns_name,
         naming=naming_of(spec, allocation.dns_name),
         chosen=chosen_beside(ensemble_in(allocation.version_id), allocation.name),
@@ -114,9 +122,6 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
         default_rights=_rights_at_start(allocation).are_default,
         of_other_site=bool(allocation.deployment.site),
         for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
-        too_large=partial(full_for, allocation.node, allocation.owner_id),
-        progress=job.say,
-        cancelled=job.cancelled,
     )
 
 
@@ -132,7 +137,7 @@ def _rights_at_start(instance: Allocation) -> Rights:
 
 def _joined(allocation: Allocation, spec: AllocationSpec) -> Deployment | None:
     """Return the deployment whose network the allocation joins. It must be one of the same person."""
-    other = str(spec.execution.params.get(DEPLOYMENT_NETWORK) or "")
+    other = spec.workload.deployment_network
     if not other:
         return None
     own = Deployment.objects.filter(owner=allocation.owner_id, person=allocation.deployment.person)
@@ -156,10 +161,10 @@ def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
 
 def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:
     """Check the allowances again at each start: one may have been withdrawn since the placement."""
-    params, volumes = spec.execution.params, [volume_document(item) for item in spec.volumes]
+    workload, volumes = spec.workload.document(), [volume_document(item) for item in spec.volumes]
     own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
     asked = partial(
-        violations, params, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
+        violations, workload, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
     )
     if asked():
         reasons = asked(way=way_to(allocation.node, allocation.owner))

@@ -80,7 +80,7 @@ def start(job: Job) -> Steps:
         if allocation.attempt == 1 and with_volumes:
             note_unused(allocation)
         names.follow(allocation)
-        if allocation.workload.healthcheck or execution.image_check:
+        if allocation.declared.healthcheck or execution.image_check:
             ALARM.rows()  # the health checks would otherwise see the new row only at their next look
 
 
@@ -107,13 +107,13 @@ def _waits_for_folder(job: Job) -> bool:
 
 def _launch(job: Job) -> Execution:
     allocation = job.allocation
-    if allocation.workload.volumes:
+    if allocation.declared.volumes:
         SIZES.make_way(allocation)
     unnamed = UnnamedVolumes(allocation)
     request = replace(request_of(job), unnamed=unnamed)
     request = with_secrets(with_files(request, allocation), allocation)
     SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
-    if allocation.workload.fronted:
+    if allocation.declared.fronted:
         names.arrange(allocation.deployment_id)  # the start fails if the front does not get its ports
     execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
     # The files that the image has put into a new volume are not charged to the allocation.

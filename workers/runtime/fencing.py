@@ -23,7 +23,7 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.base import Cause, Executor, ExecutorError, Runtime, State
 from workers.executors.registry import executors
 
 logger = logging.getLogger(__name__)
@@ -99,7 +99,7 @@ class Fence:
                 logger.exception("ending executions whose lease has expired")
 
 
-def _kill(executor: Executor, lease: Lease, why: str) -> list[str]:
+def _kill(executor: Runtime, lease: Lease, why: str) -> list[str]:
     ended = []
     for found in executor.executions(lease.did):
         if found.state == State.RUNNING and found.allocation_id not in lease.staying:

@@ -19,7 +19,7 @@ from node.models import Node
 from node.wake import node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
-from workers.executors.base import Executor
+from workers.executors.base import Runtime
 from workers.executors.registry import executors
 from workers.health.runner import ALARM, Runner
 from workers.runner import reconciliation
@@ -34,7 +34,7 @@ from workers.tasks.execute import take_over
 logger = logging.getLogger(__name__)
 
 
-def _watch(executor: Executor, node: Node) -> None:
+def _watch(executor: Runtime, node: Node) -> None:
     def ended(execution_id: str) -> None:
         runner_of(node.pk).note_ends([execution_id])
         runner_of(node.pk).wake()

@@ -37,7 +37,8 @@ from node.peers.services.sending import ask, of_peer
 from node.selectors import host_node
 from node.wake import node_queue
 from node.workers.rules import on_worker_node
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.remote.nodes.pipes import Broken, Heartbeat, Pipe
 from workers.secret.keys import copies_of
 
@@ -53,18 +54,18 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
 
     Raise Awaited if they cannot be had now, and ExecutorError if another try would not help.
     """
-    names, keys = secrets_of(allocation.workload), allocation.workload.keys
+    names, keys = secrets_of(allocation.declared), allocation.declared.keys
     if not names and not keys:
         return request
     try:
         values = _obtained(allocation, names) if names else {}
         covers = secrets_given(allocation, values) if names else NOTHING
         plain = {name: one.data for name, one in values.items()}
-        params = filled(request.params, plain)
+        workload = filled(request.workload, plain)
     except Refusal as refusal:
         raise ExecutorError(Cause.START_FAILED, f"its secrets are not available: {refusal.told}") from None
     copies = (*request.copies, *copies_of(keys, plain))
-    return replace(request, params=params, covers=covers, copies=copies)
+    return replace(request, workload=workload, covers=covers, copies=copies)
 
 
 def _obtained(allocation: Allocation, names: set[str]) -> Values:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 
 from deployments.ensemble.model import KeySpec
-from workers.executors.base import Archive, Inside
+from workers.executors.order import Archive, Inside
 
 SSH = "ssh"
 # Programs refuse keys in folders that others may enter.

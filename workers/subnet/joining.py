@@ -19,7 +19,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.bid_terms import hosts_of
-from deployments.ensemble.members.networks import Network, attachments_of
+from deployments.ensemble.workload.networks import Network
 from deployments.firewall.selectors import egress_of
 from deployments.models import Router
 from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
@@ -109,9 +109,9 @@ def _networks(router: Router) -> Iterator[Network]:
     deployment = router.deployment
     ensemble = readable(deployment.version_id)
     here = deployment.instances.filter(node=router.node_id).exclude(status__in=ALLOCATION_TERMINAL)
-    older = (one.workload for one in here.exclude(version=deployment.version_id))
+    older = (one.declared for one in here.exclude(version=deployment.version_id))
     for spec in (*(ensemble.allocations.values() if ensemble else ()), *older):
-        yield from (place.network for place in attachments_of(spec.execution.params))
+        yield from (place.network for place in spec.workload.attachments)
 
 
 def _hosts(node: Node) -> Iterator[IPv4Address]:

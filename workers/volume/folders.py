@@ -27,7 +27,8 @@ from deployments.rules.host_paths import means_engine
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
 from node.workers.stopping import leave_if_stopping, pause
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
 from workers.volume.engine_socket import engine_socket, holds_socket
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")

@@ -18,7 +18,7 @@ from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
 from node.models import Volume
 from node.selectors import onboarded
-from workers.executors.base import Executor
+from workers.executors.base import Runtime
 
 # The timeline gets a line for each of these percentages, once.
 WARNED_AT: Final = (80, 95)
@@ -26,7 +26,7 @@ WARNED_AT: Final = (80, 95)
 
 def most_of(allocation: Allocation) -> Resources:
     """Return what the allocation may use. Only limits need the node's offer, so others cost no query."""
-    details, granted = allocation.workload.resources.details, allocation.resources
+    details, granted = allocation.declared.resources.details, allocation.resources
     if not any(LIMIT in part for part in details.values()):
         return granted
     return ceiling(details, granted, onboarded(allocation.node) or granted)
@@ -53,7 +53,7 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     announce(allocation.deployment, [allocation.node_id])
 
 
-def fullest_place(allocation: Allocation, executor: Executor, own_bytes: int) -> str:
+def fullest_place(allocation: Allocation, executor: Runtime, own_bytes: int) -> str:
     """Return where the allocation has written most: a volume, or a folder of its own disk."""
     volumes = {
         row.name: row.charges[allocation.pk]
@@ -70,4 +70,4 @@ def fullest_place(allocation: Allocation, executor: Executor, own_bytes: int) ->
 
 def _destinations(allocation: Allocation) -> Mapping[str, str]:
     """Return where the allocation mounts its volumes, by their names."""
-    return {item.folder: item.mount_destination for item in allocation.workload.volumes}
+    return {item.folder: item.mount_destination for item in allocation.declared.volumes}

@@ -7,37 +7,41 @@ this person that mount a folder of the machine then run as that user. Without th
 from __future__ import annotations
 
 import pwd
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TypeVar
 
 from capabilities.rules.product import DMS
+from deployments.ensemble.workload.hooks import PreStartHook
+from deployments.ensemble.workload.model import Workload
 from deployments.models import Allocation
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
+
+Runs = TypeVar("Runs", Workload, PreStartHook)
 
 
-def as_person(
-    params: Mapping[str, Any], allocation: Allocation, mounts: Iterable[Mount], home: Path
-) -> Mapping[str, Any]:
-    """Return the execution's parameters with the user and group of the person who deploys.
+def as_person(workload: Runs, allocation: Allocation, mounts: Iterable[Mount], home: Path) -> Runs:
+    """Return a workload or a hook with the user and group of the person who deploys.
 
     They stay as they are if the container mounts no folder of the machine, if the ensemble names a user, if the machine
     has no user for the person, and for workloads of other sites.
     """
     folders = [one for one in mounts if not one.source.is_relative_to(home) and one.source.is_dir()]
-    if not folders or params.get("user") or allocation.executor != "docker" or allocation.deployment.site:
-        return params
+    if not folders or workload.user or allocation.executor != "docker" or allocation.deployment.site:
+        return workload
     name = str(getattr(allocation.owner.user, "machine_user", ""))
     try:
         found = pwd.getpwnam(name) if name else None
     except KeyError:
         found = None
     if found is None:
-        return params
+        return workload
     if found.pw_uid == 0:
         detail = (
             f"the account of {allocation.owner} names the user {name}, who is root on {allocation.node.name}, and "
             f"{folders[0].source} is a folder of the machine; choose another: {DMS} user machine-user"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
-    return {**params, "user": f"{found.pw_uid}:{found.pw_gid}"}
+    return replace(workload, user=f"{found.pw_uid}:{found.pw_gid}")

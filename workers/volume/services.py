@@ -40,7 +40,8 @@ from node.volume.services import (
     volumes_settle,
 )
 from node.wake import node_queue
-from workers.executors.base import ExecutorError, Mount
+from workers.executors.base import ExecutorError
+from workers.executors.order import Mount
 from workers.executors.registry import executors
 from workers.files.removal import remove_folder
 from workers.runtime.pool import send_once
@@ -131,7 +132,7 @@ class Sizes:
 
     def end(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
-        for row in _charged(allocation.node, [allocation.pk]) if allocation.workload.volumes else ():
+        for row in _charged(allocation.node, [allocation.pk]) if allocation.declared.volumes else ():
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 # The next allocation that mounts the volume must not be charged for this growth.
                 Volume.objects.filter(pk=row.pk).update(measured_at=None)
@@ -170,7 +171,7 @@ def may_meet_volumes(allocation: Allocation) -> bool:
     left = Volume.objects.filter(
         node=allocation.node_id, owner=allocation.owner_id, deployment_name=allocation.deployment.name
     )
-    return bool(allocation.workload.volumes) or left.exists()
+    return bool(allocation.declared.volumes) or left.exists()
 
 
 def volume_awaited(allocation: Allocation) -> str:
@@ -191,7 +192,7 @@ def copy_awaited(allocation: Allocation) -> str:
 
 def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
     """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
-    names = [one.src for one in allocation.workload.volumes]
+    names = [one.src for one in allocation.declared.volumes]
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):

@@ -12,7 +12,8 @@ from deployments.models import Allocation
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
 from deployments.volume.unnamed import unnamed_take
-from workers.executors.base import Cause, Executor, ExecutorError, Mount, NotRescued
+from workers.executors.base import Cause, ExecutorError, NotRescued, Runtime
+from workers.executors.order import Mount
 from workers.volume.folders import mounts, named_folder
 from workers.volume.services import SIZES
 
@@ -49,7 +50,7 @@ class UnnamedVolumes:
         return found
 
 
-def volumes_rescued(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+def volumes_rescued(allocation: Allocation, executor: Runtime, alive: Callable[[str], None]) -> bool:
     """Copy what an attempt has in volumes of its engine into unnamed ones. False while the engine does not answer.
 
     `alive` is called meanwhile, with the progress.

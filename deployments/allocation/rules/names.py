@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.members.networks import IN_NETWORKS, USUAL, Attachment, Network, attachments_of
-from deployments.ensemble.model import HOST_NETWORK, AllocationSpec, Ensemble
+from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.ensemble.workload.networks import USUAL, Attachment, Network
 from deployments.rules.ports import PortBinding
 
 
@@ -28,11 +27,11 @@ class Naming:
 
 def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
     """Return the names of an allocation; None if it has no address in the ensemble's network."""
-    params = spec.execution.params
-    if not spec.in_ensemble_network or HOST_NETWORK in (params.get("network_mode"), params.get("network")):
+    workload = spec.workload
+    if not spec.in_ensemble_network or workload.in_host_network:
         return None
-    given = tuple(map(str, params.get("network_aliases") or ()))
-    places = attachments_of(params)
+    given = workload.network_aliases
+    places = workload.attachments
     if not spec.fronted:
         return Naming(spec.name, (dns_name, *given), places=places)
     common = tuple(filter(None, (spec.copy_of, *given)))
@@ -47,7 +46,7 @@ def redirects_of(ensemble: Ensemble, name: str) -> tuple[PortBinding, ...]:
     NuNet DMS binds them at the allocation's address. Compose does not, and its services keep their containers.
     """
     spec, node = ensemble.allocations.get(name), ensemble.node_of(name)
-    if spec is None or node is None or spec.execution.params.get(KEEP):
+    if spec is None or node is None or spec.workload.keep_container:
         return ()
     ports = node.ports_by_allocation.get(name, ())
     taken = {(port.private, port.protocol) for port in ports}
@@ -58,8 +57,8 @@ def redirects_of(ensemble: Ensemble, name: str) -> tuple[PortBinding, ...]:
 def chosen_beside(ensemble: Ensemble, name: str) -> tuple[Attachment, ...]:
     """Return the places in subnets of the ensemble's choice that an allocation and its neighbours have."""
     node = ensemble.node_of(name)
-    listed = (ensemble.allocations[other].execution.params for other in (node.allocations if node else ()))
-    places = (one for params in listed if IN_NETWORKS in params for one in attachments_of(params))
+    listed = (ensemble.allocations[other].workload for other in (node.allocations if node else ()))
+    places = (one for workload in listed for one in workload.attachments)
     return tuple(dict.fromkeys(one for one in places if one.network.subnet))
 
 

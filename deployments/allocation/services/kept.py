@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
-from deployments.ensemble.members.container import KEEP, KEEPING_SINCE
+from deployments.ensemble.workload.model import KEEP, KEEPING_SINCE
 from deployments.models import Allocation, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.failures import Cause

@@ -9,7 +9,7 @@ from django.db.models import Q
 
 from deployments.allocation.rules.health import UNREADY
 from deployments.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
-from deployments.ensemble.members.container import KEEP
+from deployments.ensemble.workload.model import KEEP
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.version.selectors import ensemble_in
@@ -33,7 +33,7 @@ def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) ->
     rows = Allocation.objects.filter(deployment=deployment_id, node=node_id, executor__in=WITH_NAMES)
     members, alone = [], True
     for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
-        spec, ensemble = row.workload, ensemble_in(row.version_id)
+        spec, ensemble = row.declared, ensemble_in(row.version_id)
         alone &= len(ensemble.allocations) == 1
         if naming := naming_of(spec, row.dns_name):
             up = row.up_at is not None or row.pk in ready
@@ -86,5 +86,5 @@ def hands_over(allocation: Allocation) -> bool:
 
 def copies_of(allocation: Allocation) -> Q:
     """Return the filter for the instances of its deployment that belong to the same service."""
-    service = allocation.workload.service
+    service = allocation.declared.service
     return Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)

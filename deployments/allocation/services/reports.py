@@ -214,7 +214,7 @@ def _verdict(row: Allocation, ending: Ending) -> Verdict:
         return Verdict(Status.TERMINATED, Cause.STOPPED, f"{row} stopped")
     if ending.cause != Cause.COMPLETED:
         return Verdict(Status.FAILED, ending.cause, failed(row, ending.cause, ending.detail))
-    if is_task or row.workload.may_complete:
+    if is_task or row.declared.may_complete:
         return Verdict(Status.COMPLETED, Cause.COMPLETED, f"{row} completed")
     return Verdict(Status.FAILED, Cause.EXITED, f"{row} exited by itself, but it is a service")
 

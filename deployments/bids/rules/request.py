@@ -12,14 +12,6 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
 from deployments.ensemble.effects import UNMOUNTED, unmounted
 from deployments.ensemble.graph import far_dependencies, starts_sooner
-from deployments.ensemble.members.build import secrets_in
-from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
-from deployments.ensemble.members.container import MEMBERS as OPTIONS
-from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
-from deployments.ensemble.members.machine import KVM, UEFI
-from deployments.ensemble.members.networks import IN_NETWORKS
-from deployments.ensemble.members.starting import MEMBERS as STARTING
-from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.members.volumes import needs_mount_options
 from deployments.ensemble.model import (
     EGRESS,
@@ -32,6 +24,8 @@ from deployments.ensemble.model import (
     ResourceSpec,
 )
 from deployments.ensemble.secrets import secrets_of
+from deployments.ensemble.workload.machine import KVM, UEFI
+from deployments.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
@@ -50,15 +44,13 @@ CONTRACTS_MAX = 100
 PRIVILEGED = "privileged"
 MAX_RUNTIME = "MaxRuntime"
 PORT_ADDRESS, PORT_PROTOCOLS = "port_address", "port_protocols"
-PULL_POLICY, REGISTRY_LOGIN, ON_UNHEALTHY = "pull_policy", "registry_login", "on_unhealthy"
+ON_UNHEALTHY = "on_unhealthy"
 # The check of the image, and how often an allocation that starts is checked.
 HEALTHCHECK_OPTIONS = "healthcheck_options"
-# One name for all options of `deployments.ensemble.members.container`: a request can name only a few allowances.
-CONTAINER_OPTIONS = "container_options"
 RESOURCE_LIMITS = "resource_limits"
 BUNDLES = "bundles"
 SECRETS, KEYS = "secrets", "keys"
-BUILDS, BUILD_SECRETS = "builds", "build_secrets"
+BUILD_SECRETS = "build_secrets"
 RESULTS = "results"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
@@ -71,31 +63,14 @@ MOUNT_OPTIONS = "mount_options"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
 LATER_FEATURES: Final = MappingProxyType(
-    dict.fromkeys(
-        (
-            PORT_ADDRESS,
-            PORT_PROTOCOLS,
-            PULL_POLICY,
-            REGISTRY_LOGIN,
-            ON_UNHEALTHY,
-            HEALTHCHECK_OPTIONS,
-            CONTAINER_OPTIONS,
-            RESOURCE_LIMITS,
-            BUNDLES,
-            SECRETS,
-            KEYS,
-            BUILDS,
-            RESULTS,
-            DOWNLOADS,
-        ),
-        "0.2.0",
+    FEATURES_SINCE
+    | dict.fromkeys(
+        (PORT_ADDRESS, PORT_PROTOCOLS, ON_UNHEALTHY, HEALTHCHECK_OPTIONS, RESOURCE_LIMITS), "0.2.0"
     )
-    | {IN_NETWORKS: "0.3.0"}
-    | {BUILD_SECRETS: "0.3.0"}
-    | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
-    | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
-    | {MOUNT_OPTIONS: "0.3.0"}
-    | {EGRESS: "0.3.0", PRIVATE_NETWORK: "0.3.0", GROUP: "0.3.0"}
+    | dict.fromkeys((BUNDLES, SECRETS, KEYS, RESULTS, DOWNLOADS), "0.2.0")
+    | dict.fromkeys(
+        (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
+    )
 )
 
 
@@ -359,21 +334,16 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
         yield PORT_PROTOCOLS
     specs = {item.name: item for item in allocations}
     for item in specs.values():
-        yield from STARTING.keys() & item.execution.params.keys()
+        yield from item.workload.later_features
         if starts_sooner(item, specs):
             yield WAIT_FOR
-        yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI, DEPLOYMENT_NETWORK} & item.execution.params.keys()
-        if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
+        if not item.in_ensemble_network:
             yield CONTAINER_OPTIONS
-        if IN_NETWORKS in item.execution.params:
-            yield IN_NETWORKS
-        if bundles_of(item.execution.params):
+        if item.workload.bundles:
             yield BUNDLES
-        if downloads_of(item.execution.params):
+        if item.workload.downloads:
             yield DOWNLOADS
-        if item.execution.params.get(BUILD):
-            yield BUILDS
-        if secrets_in(item.execution.params):
+        if item.workload.build_secrets:
             yield BUILD_SECRETS
         if secrets_of(item):
             yield SECRETS
@@ -398,7 +368,7 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
 
 
 def _abilities(item: AllocationSpec) -> Iterator[tuple[str, str]]:
-    if item.execution.params.get(LINKS):
+    if item.workload.links:
         yield LINKS, f"allocations.{item.name}.execution.{LINKS}"
     for index, volume in enumerate(item.volumes):
         if volume.subpath:
@@ -423,7 +393,7 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
         dynamic_ports=sum(1 for port in spec.ports if not port.public),
         location=node_document(spec).get("location", {}),
         peer=spec.peer,
-        privileged=any(bool(item.execution.params.get("privileged")) for item in allocations.values()),
+        privileged=any(item.workload.privileged for item in allocations.values()),
         allowances=allowances_needed(
             {"allocations": {key: allocation_document(item) for key, item in allocations.items()}}
         ),
@@ -431,15 +401,15 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
         own=True,
         contracts={key: one.did for key, one in ensemble.contracts.items()},
         platforms=tuple(
-            (str(item.execution.params[PLATFORM]), f"allocations.{key}.execution.platform")
+            (item.workload.platform, f"allocations.{key}.execution.platform")
             for key, item in allocations.items()
-            if item.execution.params.get(PLATFORM)
+            if item.workload.platform
         )
         + tuple(
             (need, f"allocations.{key}.execution.{need}")
             for key, item in allocations.items()
-            for need in (KVM, UEFI)
-            if item.executor == "vm" and item.execution.params.get(need)
+            for need, asked in ((KVM, item.workload.kvm), (UEFI, item.workload.uefi))
+            if item.executor == "vm" and asked
         ),
         abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
         later_features=common.union(_later_features(spec, allocations.values())),

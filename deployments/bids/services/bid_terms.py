@@ -17,7 +17,7 @@ from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import Terms, bid_sign, refusal_sign
 from deployments.bids.services.locks import lock_s
 from deployments.cost.rules.tariff import hour_under
-from deployments.ensemble.members.machine import KVM
+from deployments.ensemble.workload.machine import KVM
 from deployments.models import Contract
 from deployments.rights.rules import Rights
 from deployments.rules.reasons import Line

@@ -16,9 +16,9 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode, needed, needed_by_node
 from deployments.bids.services.preferences import OwnerPreferences
 from deployments.ensemble.effects import UNMOUNTED
-from deployments.ensemble.members.machine import ALONE, KVM, UEFI
-from deployments.ensemble.members.surroundings import architecture_of
 from deployments.ensemble.model import EGRESS, Ensemble
+from deployments.ensemble.workload.machine import ALONE, KVM, UEFI
+from deployments.ensemble.workload.options import architecture_of
 from deployments.rules.confinement import lacking
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import PASSING, VOLUME_HERE, Line, line

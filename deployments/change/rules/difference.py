@@ -9,8 +9,8 @@ from typing import Any
 
 from deployments.change.rules.members import Member, members_between
 from deployments.ensemble.document import allocation_document, ensemble_document, node_document
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, AllocationType, Ensemble, UpdateSpec
+from deployments.ensemble.workload.build import BUILD
 from deployments.image.rules import PULLED
 from deployments.rules.versions import Wanted, outline
 from node.machine.rules.binding import written
@@ -147,7 +147,7 @@ def _own(ensemble: Ensemble, wanted: Wanted) -> dict[str, Any]:
         for port in node.ports_by_allocation.get(spec.name, ())
     ]
     return {
-        **spec.execution.params,
+        **spec.workload.document(),
         **document,
         "node": node.name,
         "peer": node.peer or None,

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from capabilities.audit.rules import CREDENTIALS
-from deployments.ensemble.members.container import FILES, MODIFIED
 from deployments.ensemble.secrets import LOGIN, MEMBER, VARIABLES
 from deployments.ensemble.text.placeholders import SECRET
+from deployments.ensemble.workload.files import FILES, MODIFIED
 from node.logger.rules.lines import HIDDEN
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.formats import span

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
-from typing import Any
 
 from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import AllocationSpec, Ensemble
-from deployments.ensemble.secrets import LOGIN, MEMBER, secrets_of
+from deployments.ensemble.secrets import secrets_of
+from deployments.ensemble.workload.build import Build
 from deployments.image.rules import BUILT
 from deployments.rules.confinement import allowances_needed
 from deployments.secret.rules.registries import HUB, images_in, registry_of
 
 # Returns the text of the Dockerfile of a build.
-Dockerfile = Callable[[Mapping[str, Any]], str]
+Dockerfile = Callable[[Build], str]
 _PLAIN = re.compile(r"[A-Za-z0-9][\w.:/@+-]*")
 _ID = re.compile(r"(?:sha256:)?[0-9a-f]{4,64}|sha256:.*")
 
@@ -54,9 +53,9 @@ def reach_of(ensemble: Ensemble, dockerfile: Dockerfile) -> dict[Thing, str]:
 
 
 def _things(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
-    params = spec.execution.params
+    workload = spec.workload
     # No container sees a login, so it must not become a variable, nor go to another registry.
-    inside = replace(spec, execution=replace(spec.execution, params={**params, LOGIN: None}))
+    inside = replace(spec, workload=replace(workload, registry_login=None))
     yield from (Thing(Kind.SECRET, name) for name in secrets_of(inside))
     for volume in spec.volumes:
         remote = asdict(replace(volume, mount_destination="", read_only=False, formerly=(), shared=False))
@@ -66,9 +65,9 @@ def _things(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
             yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}w")
     images = list(images_of(spec, dockerfile))
     yield from images
-    if name := (login := params.get(LOGIN) or {}).get(MEMBER):
-        hosts = {login.get("registry") or registry_of(one.name) for one in images}
-        yield from (Thing(Kind.LOGIN, name, host) for host in hosts)
+    if (login := workload.registry_login) and login.secret:
+        hosts = {login.registry or registry_of(one.name) for one in images}
+        yield from (Thing(Kind.LOGIN, login.secret, host) for host in hosts)
 
 
 def images_of(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
@@ -76,23 +75,27 @@ def images_of(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
 
     Only the builder knows what a name with variables means. Such a name counts as the same while all of them are.
     """
-    params = spec.execution.params
+    workload = spec.workload
     if spec.executor != "docker":
         return
-    build = params.get(BUILD)
+    build = workload.build
     text = dockerfile(build) if build else ""
     if build and not text:  # it is too large or a link, which the builder may read all the same
         yield Thing(
-            Kind.IMAGE, "of a Dockerfile that the site cannot read", json.dumps(build, sort_keys=True)
+            Kind.IMAGE,
+            "of a Dockerfile that the site cannot read",
+            json.dumps(build.document(), sort_keys=True),
         )
-    for image in images_in(text) if build else [str(params.get("image") or "")]:
+    for image in images_in(text) if build else [workload.image]:
         if _ID.fullmatch(image):
             yield Thing(Kind.IMAGE, image, "id")
         elif _PLAIN.fullmatch(image):
             yield Thing(Kind.IMAGE, _repository(image))
         else:
             variables = [line for line in text.splitlines() if "=" in line and not _runs(line)]
-            yield Thing(Kind.IMAGE, image, json.dumps([(build or {}).get("args"), variables], sort_keys=True))
+            yield Thing(
+                Kind.IMAGE, image, json.dumps([build and build.args or None, variables], sort_keys=True)
+            )
 
 
 def _runs(line: str) -> bool:

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field, replace
 from deployments.ensemble import fragments, limits
 from deployments.ensemble.members.backup import SCHEMA as BACKUP
 from deployments.ensemble.members.backup import read_backup
-from deployments.ensemble.members.execution import SCHEMA as EXECUTION
-from deployments.ensemble.members.execution import read_execution, runner_of
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.members.healthcheck import SCHEMA as HEALTHCHECK
 from deployments.ensemble.members.healthcheck import read_healthcheck
@@ -33,13 +31,15 @@ from deployments.ensemble.model import (
     READY_WHEN,
     STARTED,
     AllocationSpec,
-    Execution,
     KeySpec,
     ResourceSpec,
 )
 from deployments.ensemble.names import HOST_NAME, LABEL, SECRET, is_host_name
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Scalar, Tree
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.reading import SCHEMA as EXECUTION
+from deployments.ensemble.workload.reading import read_execution, runner_of
 from deployments.formats.entries import PATH_MAX
 
 _KEYS = ("ssh", "gpg")
@@ -135,7 +135,7 @@ def read_allocation(
                 f"{dns_name[:80]!r} is no host name",
                 "labels of letters, digits and inner hyphens, joined by dots",
             )
-    execution = read_execution(top, executor)
+    workload = read_execution(top, executor)
     executor = runner_of(executor)
     kind = top.choice("type", ALLOCATION_TYPES, "", required="service (runs on) or task (runs once)")
     spec = AllocationSpec(
@@ -147,11 +147,11 @@ def read_allocation(
         else read_resources(
             context, resources, join(path, "resources"), top.node.mark_of("resources"), roots.resources
         ),
-        execution=execution,
+        workload=workload,
         dns_name=dns_name,
         volumes=read_volumes(top, roots.volumes, executor),
         healthcheck=read_healthcheck(top, name=name, dns_name=dns_name, executor=executor),
-        failure_recovery=top.choice("failure_recovery", ALLOCATION_RECOVERIES, _recovery(execution)),
+        failure_recovery=top.choice("failure_recovery", ALLOCATION_RECOVERIES, _recovery(workload)),
         depends_on=top.texts("depends_on", single="write `depends_on: [NAME]`"),
         wait_for=read_wait_for(top),
         provision=_provision(top, roots),
@@ -185,9 +185,9 @@ def _copy_of(top: Fields) -> str:
     return name
 
 
-def _recovery(execution: Execution) -> str:
+def _recovery(workload: Workload) -> str:
     """Return the failure recovery that docker's restart policy asks for; the engine itself restarts nothing."""
-    return "stay_down" if execution.params.get("restart_policy", "no") == "no" else "one_for_one"
+    return "stay_down" if workload.restart_policy in ("", "no") else "one_for_one"
 
 
 def _executor(top: Fields) -> str:

@@ -5,9 +5,10 @@ from __future__ import annotations
 from deployments.ensemble import limits
 from deployments.ensemble.consistency import Places
 from deployments.ensemble.members.fields import Fields
-from deployments.ensemble.model import HOST_NETWORK, START_FIRST, AllocationSpec, Ensemble, NodeSpec
+from deployments.ensemble.model import START_FIRST, AllocationSpec, Ensemble, NodeSpec
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, values_in
+from deployments.ensemble.workload.options import HOST
 
 
 def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
@@ -57,7 +58,7 @@ def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
 
 def _check_group(spec: AllocationSpec, top: Fields, places: Places) -> None:
     """Report what keeps the copies of a group from finding each other, or from starting together."""
-    own_address = spec.in_ensemble_network and spec.execution.params.get("network_mode") != HOST_NETWORK
+    own_address = spec.in_ensemble_network and spec.workload.network_mode != HOST
     rolling = [one for one in (spec.update, spec.rollback) if one is not None and one.order == START_FIRST]
     faults = {
         ("only containers form a group", "use the executor docker"): spec.executor != "docker",

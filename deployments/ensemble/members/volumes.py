@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator
 from pathlib import PurePosixPath
 
 from deployments.ensemble import fragments
-from deployments.ensemble.members.container import BUNDLE, FILES
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.members.resources import merge
 from deployments.ensemble.model import AllocationSpec, VolumeSpec
@@ -192,10 +191,10 @@ def folders_needed(volumes: Collection[VolumeSpec]) -> Iterator[tuple[str, str]]
 
 def needs_mount_options(spec: AllocationSpec) -> bool:
     """Say whether a release before 0.3 would give an allocation other files than it asks for."""
-    files = spec.execution.params.get(FILES) or ()
-    filled = {file["path"] for file in files if file.get(BUNDLE)}
+    files = spec.workload.files
+    filled = {file.path for file in files if file.bundle}
     return (
-        any(file.get("uid") or file.get("gid") for file in files)
+        any(file.uid or file.gid for file in files)
         or any(one.subpath or one.nocopy for one in spec.volumes)
         or any(one.read_only and one.mount_destination in filled for one in spec.volumes)
         or any(folders_needed(spec.volumes))

@@ -77,7 +77,7 @@ def _restart(call: Call, secret: Secret, users: list[User]) -> tuple[list[str], 
         known = usable_by(deployment.owner).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
         for row in running.select_related("deployment", "node"):
-            names = secrets_of(row.workload)
+            names = secrets_of(row.declared)
             if secret.pk not in {known[name].pk for name in names if name in known}:
                 continue
             what = f"{deployment.name}: {row}"

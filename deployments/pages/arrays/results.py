@@ -93,6 +93,6 @@ def _log(allocation: Allocation, stream: str, name: str, stopped: Callable[[], b
 
 
 def _results(allocation: Allocation, folder: bytes) -> Iterator[bytes]:
-    if allocation.workload.results and (path := results_source().path(allocation)):
+    if allocation.declared.results and (path := results_source().path(allocation)):
         with stored(path) as archive:
             yield from Sieve(lambda name: folder + b"/" + name.removeprefix(b"./")).entries(archive)

@@ -14,6 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.selectors import CURRENT_TURNS
 from deployments.ensemble.copies import services_of
 from deployments.ensemble.model import AllocationSpec, ResourceSpec, VolumeSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
 from deployments.pages.rules.load import WINDOW_S, Load, Reading, load_of
@@ -106,11 +107,11 @@ def _card(
     wanted: Sequence[Resources | ResourceSpec] = granted if granted else [spec.resources for spec in specs]
     fresh_s = NUMBERS.allocation_sample_s * CURRENT_TURNS
     spec = specs[0] if specs else None
-    params = spec.execution.params if spec else {}
+    workload = spec.workload if spec else Workload()
     return ServiceCard(
         name=name,
         task=(copies[0].type if copies else spec.type if spec else "") == "task",
-        image=str(params.get("image") or ("its own build" if params.get("build") else "")),
+        image=workload.image or ("its own build" if workload.build else ""),
         copies=len(copies) or len(specs),
         instances=instances,
         ports=[Port(one.port, one.route) for one in page.web_pages if one.service == name],

@@ -168,7 +168,7 @@ class Neighbours:
 
     def _one_writer(self, old: Allocation, new: AllocationSpec) -> bool:
         """Say whether both would write to a volume that nobody has meant them to share."""
-        had = old.workload
+        had = old.declared
         common = _written(had) & _written(new)
         if old.name != new.name:
             still = _written(self._wanted[old.name].spec) if old.name in self._wanted else set()

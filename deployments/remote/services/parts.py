@@ -16,8 +16,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.kept import ASKED
 from deployments.bids.services.bid_terms import hosts_of
 from deployments.bids.services.rounds import changes_parts
-from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
 from deployments.ensemble.parts import addresses_of
+from deployments.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
 from deployments.models import Allocation, Bid, Deployment, Part
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.events import EventKind
@@ -151,7 +151,7 @@ def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     for name, site, params in rows.exclude(node__site="").values_list(
         "name", "node__site", "spec__execution__params"
     ):
-        if KEEPING & params.keys():
+        if KEEP in params or UNNAMED in params:
             names.setdefault(site, []).append(name)
     for peer in Peer.objects.filter(did__in=list(names)):
         if not peer.reaches(KEEPING_SINCE):

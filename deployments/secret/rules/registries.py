@@ -7,6 +7,8 @@ from itertools import takewhile
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import RegistryLogin
 
 HUB: Final = "docker.io"
 PREFIX: Final = "login."
@@ -22,6 +24,12 @@ def registry_of(image: str) -> str:
     first, slash, _ = image.partition("/")
     is_host = bool(slash) and ("." in first or ":" in first or first == "localhost" or first != first.lower())
     return HUB if not is_host or first in _HUBS else first
+
+
+def login_for(workload: Workload, image: str) -> RegistryLogin | None:
+    """Return the login of a workload if it is for the registry of an image. A password goes to no other registry."""
+    login = workload.registry_login
+    return login if login and registry_of(image) == (login.registry or registry_of(workload.image)) else None
 
 
 def registries_in(dockerfile: str) -> list[str]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from itertools import chain, combinations, pairwise
 
-from deployments.ensemble.members.networks import PRIVATE, Network
+from deployments.ensemble.workload.networks import PRIVATE, Network
 from deployments.subnet.rules.segments import is_usual
 from deployments.subnet.rules.ways import can_be_dialled
 from deployments.subnet.rules.wire import Plan

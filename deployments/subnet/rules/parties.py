@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from pydantic import Field
 
-from deployments.ensemble.members.networks import USUAL, Network
+from deployments.ensemble.workload.networks import USUAL, Network
 from deployments.subnet.rules.wire import Name, Report, Value
 
 Reports = Mapping[str, Report]

@@ -6,7 +6,7 @@ import os
 from ipaddress import IPv4Network
 from typing import Final
 
-from deployments.ensemble.members.networks import PRIVATE
+from deployments.ensemble.workload.networks import PRIVATE
 
 VARIABLE: Final = "DMS_PRIVATE_SUBNETS"
 DEFAULT: Final = "10.216.0.0/13"

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from random import Random
 from typing import Final
 
-from deployments.ensemble.members.networks import PRIVATE, Network
+from deployments.ensemble.workload.networks import PRIVATE, Network
 from deployments.subnet.rules.parties import Party, Reports
 from deployments.subnet.rules.wire import SEGMENTS_MAX, Segment
 

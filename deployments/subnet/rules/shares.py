@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from itertools import islice
 from typing import Final
 
-from deployments.ensemble.members.networks import Network
+from deployments.ensemble.workload.networks import Network
 from deployments.subnet.rules.parties import Need, Party, Reports
 from deployments.subnet.rules.wire import Segment, Share
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from deployments.ensemble.members.container import FILES
+from deployments.ensemble.workload.files import FILES
 from deployments.translate.naming import mentions
 from deployments.translate.notes import Notes
 from deployments.translate.service import Service

@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-from deployments.ensemble.members.networks import (
-    DEFAULT,
-    NAME,
-    USUAL,
-    AddressFault,
-    Network,
-    checked_addresses,
-)
 from deployments.ensemble.text.tree import Mapping
+from deployments.ensemble.workload.machine import NAME
+from deployments.ensemble.workload.networks import DEFAULT, USUAL, AddressFault, Network, checked_addresses
 from deployments.translate import members
 from deployments.translate.notes import Part
 

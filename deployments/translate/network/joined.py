@@ -8,8 +8,12 @@ from dataclasses import asdict, replace
 from typing import Final
 
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import EXPOSE
-from deployments.ensemble.members.networks import (
+from deployments.ensemble.names import ALIAS
+from deployments.ensemble.problems import suggest
+from deployments.ensemble.text.tree import Mapping, Scalar
+from deployments.ensemble.text.tree import Sequence as Rows
+from deployments.ensemble.workload.model import EXPOSE
+from deployments.ensemble.workload.networks import (
     DEFAULT,
     IN_NETWORKS,
     USUAL,
@@ -18,11 +22,7 @@ from deployments.ensemble.members.networks import (
     Network,
     checked_addresses,
 )
-from deployments.ensemble.model import HOST_NETWORK, NO_NETWORK, SHARED_NETWORK
-from deployments.ensemble.names import ALIAS
-from deployments.ensemble.problems import suggest
-from deployments.ensemble.text.tree import Mapping, Scalar
-from deployments.ensemble.text.tree import Sequence as Rows
+from deployments.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK
 from deployments.translate.network.declared import ONLY_IPV4, read_declared
 from deployments.translate.notes import Part
 from deployments.translate.service import BRIDGE_MODES, Service
@@ -122,7 +122,7 @@ def _named_by(service: Mapping) -> list[str]:
 
 
 def _is_in_none(mode: str) -> bool:
-    return mode in (HOST_NETWORK, NO_NETWORK) or mode.startswith((SHARED_NETWORK, "container:"))
+    return mode in (HOST, NO_NETWORK) or mode.startswith((SHARED_NETWORK, "container:"))
 
 
 def _attachment(network: Network, settings: Part) -> Attachment:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping as Variables
 from typing import Final
 
-from deployments.ensemble.members.starting import HOOKS, POST_START, PRE_START
 from deployments.ensemble.text.tree import Mapping, kind
+from deployments.ensemble.workload.hooks import HOOKS, POST_START, PRE_START
 from deployments.translate.allowed import to_allow
 from deployments.translate.environment import read_environment
 from deployments.translate.notes import Part

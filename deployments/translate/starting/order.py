@@ -6,9 +6,10 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.ensemble.model import COMPLETED, HEALTHY, SHARED_NETWORK, STARTED
+from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping
+from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.translate.notes import Notes, Part
 
 DEPENDS_ON: Final = "depends_on"

@@ -6,10 +6,9 @@ import re
 from typing import Final
 
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import EXPOSE
 from deployments.ensemble.members.endpoint import MAX_PORT
-from deployments.ensemble.members.starting import IMAGE_ENTRYPOINT, TTY
 from deployments.ensemble.text.tree import Scalar
+from deployments.ensemble.workload.model import EXPOSE
 from deployments.translate.notes import Part, words
 
 EXPOSED_MAX: Final = 1_000
@@ -25,11 +24,11 @@ def read_process(service: Part) -> dict[str, object]:
     if entrypoint := read_words(service, "entrypoint"):
         found["entrypoint"] = entrypoint
     elif entrypoint is not None:
-        found[IMAGE_ENTRYPOINT] = False
+        found["image_entrypoint"] = False
     if command := read_words(service, "command"):
         found["cmd"] = command
-    if service.true(TTY):
-        found[TTY] = True
+    if service.true("tty"):
+        found["tty"] = True
     if ports := _exposed(service):
         found[EXPOSE] = ports
     return found

@@ -13,10 +13,10 @@ from typing import Any, Protocol
 
 from capabilities.rules.product import DMS
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import BUNDLE, MODIFIED
 from deployments.ensemble.names import SECRET
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar
+from deployments.ensemble.workload.files import BUNDLE, MODIFIED
 from deployments.formats.entries import FILE, FOLDER, ID_MAX, MODE_MAX
 from deployments.translate import members
 from deployments.translate.notes import Files, Folders, Notes, Part, no_files, no_folders

@@ -11,10 +11,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.container import FILES, UNNAMED, VOLUME_PATH
 from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
+from deployments.ensemble.workload.files import FILES
+from deployments.ensemble.workload.model import UNNAMED
+from deployments.ensemble.workload.options import VOLUME_PATH
 from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
 from deployments.translate import members
 from deployments.translate.notes import OWN, Notes, Part

@@ -13,8 +13,8 @@ from typing import Any
 
 from capabilities.rules.product import DMS
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import BUNDLE
 from deployments.ensemble.members.volumes import is_subpath
+from deployments.ensemble.workload.files import BUNDLE
 from deployments.formats.entries import FILE, FOLDER
 from deployments.translate.storage.files import Carried
 from deployments.translate.storage.rows import Row

@@ -41,7 +41,7 @@ def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) ->
 
 
 def _names(allocation: Allocation) -> set[str]:
-    return {one.src for one in allocation.workload.volumes if one.src and is_named(one)}
+    return {one.src for one in allocation.declared.volumes if one.src and is_named(one)}
 
 
 def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetime, *, whole: bool) -> None:

@@ -11,12 +11,11 @@ from typing import Any
 import yaml
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import DOCKERFILE
-from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.problems import Mark, Report
 from deployments.ensemble.text.load import load
 from deployments.ensemble.text.placeholders import UNPACKED
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
+from deployments.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
 from deployments.formats.entries import FILE, FOLDER, is_digest
 from deployments.formats.repository import is_address
 from dmsweb.cli.files.luggage import Luggage

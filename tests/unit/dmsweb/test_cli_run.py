@@ -35,7 +35,7 @@ def test_everything_is_carried():
     ensemble = parse(json.dumps(tree)).required()
     spec, node = ensemble.allocations["main"], ensemble.nodes["here"]
     assert (spec.type, len(spec.resources.gpus), spec.resources.ram_bytes) == ("task", 2, 64 << 20)
-    assert spec.execution.params["environment"] == ["A=1"]
+    assert spec.workload.document()["environment"] == ["A=1"]
     assert [(p.public, p.private, p.protocol) for p in node.ports] == [(0, 53, "udp"), (20000, 80, "tcp")]
     assert (spec.volumes[0].src, spec.volumes[0].read_only) == ("data", True)
     assert ensemble.metadata["name"] == "mine"
@@ -47,7 +47,7 @@ def test_the_words_of_the_command_arrive_as_they_are(words):
     if any("{{" in word or "{$" in word for word in words):
         return
     parsed = parse(literal(single(command=words).ensemble()))
-    assert parsed.required().allocations["main"].execution.params["cmd"] == words
+    assert parsed.required().allocations["main"].workload.document()["cmd"] == words
 
 
 def test_variables_come_from_options_files_and_the_caller(tmp_path):

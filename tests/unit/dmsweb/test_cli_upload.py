@@ -196,7 +196,7 @@ def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.Ca
 
 def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
-    (file,) = ensemble.allocations["web"].execution.params["files"]
+    (file,) = ensemble.allocations["web"].workload.document()["files"]
     assert file["bundle"] == scan(project / "app" / "main.py", dated=True, owned=True).digest
 
 
@@ -208,5 +208,5 @@ def test_a_short_text_has_its_time_except_for_earlier_releases() -> None:
     tree = {"version": "V1", "allocations": {"one": one}, "nodes": {"here": {"allocations": ["one"]}}}
     ensemble = parse(json.dumps(tree)).required()
     for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
-        (sent,) = for_release(ensemble, version).allocations["one"].execution.params["files"]
+        (sent,) = for_release(ensemble, version).allocations["one"].workload.document()["files"]
         assert sent.get("modified") == time

@@ -45,7 +45,7 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
     app, other = (luggage.context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
     assert text == TEXT.replace("build: ./app", f'build: "{app}"').replace(": other", f': "{other}"')
     ensemble = parse(text).required()
-    params = ensemble.allocations["web"].execution.params
+    params = ensemble.allocations["web"].workload.document()
     assert (params["image"], params["build"]) == ("web", {"context": app})
     (first, second) = parse(TEXT).errors
     assert "the folder './app' is not here" in first.message and second.line == 9

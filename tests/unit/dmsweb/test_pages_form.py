@@ -42,7 +42,7 @@ def test_the_fields_count_and_no_text_beside_them(people):
     answer = people.client("bob").post(NEW, form | {"size": "small", "source": "stale: text"})
     made = Deployment.objects.get()
     main = main_of(made)
-    assert (answer.status_code, made.name, main.execution.params["image"]) == (302, "mine", "other:1")
+    assert (answer.status_code, made.name, main.workload.document()["image"]) == (302, "mine", "other:1")
     assert [(one.src, one.mount_destination) for one in main.volumes] == [("data", "/data")]
     assert 'results: ["out"]' in made.source and "cores: 1}" in made.source
 

@@ -32,7 +32,7 @@ def made(option: str, **changes: Any) -> dict[str, Any]:
     result = parse(TEXT.format(option=option))
     assert result.ensemble is not None, result.errors
     assert not result.warnings
-    params = result.ensemble.allocations["web"].execution.params
+    params = result.ensemble.allocations["web"].workload.document()
     document = container.container(request(params=params, **changes), AROUND)
     return document | document["HostConfig"]
 
@@ -108,7 +108,7 @@ def test_options_that_reach_the_machine_need_their_allowance(
 ) -> None:
     result = parse(TEXT.format(option=option))
     assert result.ensemble is not None
-    params = result.ensemble.allocations["web"].execution.params
+    params = result.ensemble.allocations["web"].workload.document()
     refused = {reason.check for reason in violations(params, (), set(ALLOWANCES) - {allowance}, path="a")}
     assert refused == {f"confinement.{allowance}"}
     assert made(option, allowances=frozenset({allowance}))[member] == wanted

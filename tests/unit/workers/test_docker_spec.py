@@ -9,10 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.ports import PortBinding
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount, State
+from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker.gpu import gpu_options
 from workers.executors.docker.rules import container, state
+from workers.executors.order import ExecutionRequest, Mount
 
 AROUND = container.Surroundings(
     network="dms-net", bind_address="0.0.0.0", pids_max=64, log_max_bytes=1000, host_config={}
@@ -28,7 +30,7 @@ def request(**changes: Any) -> ExecutionRequest:
         "node_did": "did:key:n",
         "owner_did": "did:key:o",
         "type": "task",
-        "params": {"image": "app"},
+        "workload": Workload.of(changes.pop("params", {"image": "app"})),
         "cpu_centicores": 150,
         "ram_bytes": 1 << 30,
         "disk_bytes": 1 << 30,
@@ -108,14 +110,11 @@ def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
 def test_the_command_line_follows_the_engines_rule(
     params: dict[str, Any], image: dict[str, Any], line: list[str]
 ) -> None:
-    assert container.command_line(params, image) == line
+    assert container.command_line(Workload.of(params), image) == line
     assert container.wrapped(line)[2:] == line
 
 
-def test_a_text_where_a_list_belongs_is_refused() -> None:
-    for name in ("cmd", "entrypoint", "environment"):
-        with pytest.raises(ExecutorError, match=f"execution.{name}"):
-            container.container(request(params={"image": "app", name: "a b"}), AROUND)
+def test_a_container_without_an_image_is_refused() -> None:
     with pytest.raises(ExecutorError, match="execution.image"):
         container.container(request(params={}), AROUND)
 

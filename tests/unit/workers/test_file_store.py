@@ -19,7 +19,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.files.scan import scan
 from node.volume.people import keeper
-from workers.executors.base import Inside
+from workers.executors.order import Inside
 from workers.files.fetching import obtain
 from workers.files.store import Absent, Store
 from workers.files.trees import archive, tree_of

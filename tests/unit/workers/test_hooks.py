@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from deployments.bids.rules.request import Requested
-from deployments.ensemble.members.starting import HOOKS, Hook
+from deployments.ensemble.workload.hooks import HOOKS, PreStartHook
 from deployments.logs.query import LogQuery
 from deployments.rules.confinement import violations
 from deployments.translate import translate
@@ -27,7 +27,7 @@ def test_a_privileged_hook_needs_the_allowance_and_a_later_release(kind: str) ->
     done = web(f"{kind}: [{{command: x, privileged: true}}]")
     assert done.ensemble is not None, done.errors
     assert [one.path for one in done.not_carried] == [f"services.web.{kind}[0].privileged"]
-    params = done.ensemble.allocations["web"].execution.params
+    params = done.ensemble.allocations["web"].workload.document()
     assert [one.check for one in violations(params, (), (), path="web")] == ["confinement.privileged"]
     assert kind in Requested.of(done.ensemble).later_features
 
@@ -61,7 +61,7 @@ def test_deploy_lists_a_hook_that_runs_more_often_than_in_compose(more: str, sai
 )
 def test_the_login_of_a_service_goes_only_to_its_registry(image: str, gets: bool) -> None:
     given = request(params={"image": "one.example/app", "registry_login": {"username": "a", "password": "b"}})
-    assert ("registry_login" in request_for(given, Hook("pre_start", 1, image=image)).params) == gets
+    assert bool(request_for(given, PreStartHook(image=image)).workload.registry_login) == gets
 
 
 @pytest.mark.parametrize("seed", range(10))

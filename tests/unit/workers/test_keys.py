@@ -7,7 +7,7 @@ import tarfile
 from collections.abc import Iterator
 
 from deployments.ensemble.model import KeySpec
-from workers.executors.base import Inside
+from workers.executors.order import Inside
 from workers.secret.keys import copies_of, home_of
 
 PASSWD = "root:x:0:0::/root:/bin/sh\nana:x:7:8::/home/ana:/bin/sh\n"

@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.workload.model import Workload
 from dmsweb.accounts.services import user_machine_set
-from workers.executors.base import Cause, ExecutorError, Mount
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
 from workers.volume.people import as_person
 
 SOMEBODY = next(one for one in pwd.getpwall() if one.pw_uid)
@@ -29,7 +31,7 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
         deployment=SimpleNamespace(site=changes.pop("site", "")),
     )
     given = {"image": "x"} | (params or {})
-    return as_person(given, allocation, [Mount(source, "/d")], home).get("user")  # type: ignore[arg-type]
+    return as_person(Workload.of(given), allocation, [Mount(source, "/d")], home).user or None  # type: ignore[arg-type]
 
 
 def test_the_person_writes_to_a_folder_of_the_machine(tmp_path: Path) -> None:

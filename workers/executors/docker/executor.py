@@ -18,8 +18,8 @@ from docker.errors import APIError, NotFound
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.names import Layout
-from deployments.ensemble.members.starting import PRE_START, TTY, Hook, hooks_of
 from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.hooks import Hook, PreStartHook
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
@@ -34,13 +34,11 @@ from workers.executors.base import (
     Availability,
     Cause,
     Execution,
-    ExecutionRequest,
     ExecutorError,
     ExternalContainer,
     Membership,
     State,
     Stats,
-    Unnamed,
 )
 from workers.executors.defaults import Defaults
 from workers.executors.docker import archive, browse, causes, events, logs, terminal, usage
@@ -79,6 +77,7 @@ from workers.executors.docker.starting.subpaths import Leftovers
 from workers.executors.docker.starting.trial import try_out
 from workers.executors.docker.tunnel.tunnels import Tunnels
 from workers.executors.docker.usage import Meter
+from workers.executors.order import ExecutionRequest, Unnamed
 
 LISTED_STATES = ("created", "dead", "removing")
 
@@ -154,7 +153,7 @@ class DockerExecutor(Defaults):
                 request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             request.ran(request.image)
             try_out(self._engine, request, self.driver, partial(self._images.obtain, request))
-            for hook in hooks_of(request.params, PRE_START):
+            for hook in request.workload.hooks_before_start:
                 if hook.image:
                     self._images.provide(request_for(request, hook), log)
 
@@ -183,7 +182,7 @@ class DockerExecutor(Defaults):
         if request.node_did != self._node_did:
             raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
         spec.refuse_unconfined(request)
-        if request.params.get(LINKS):
+        if request.workload.links:
             self._engine.demand(LINKS)
         if any(mount.subpath for mount in request.mounts):
             self._engine.demand(SUBPATHS)
@@ -194,7 +193,7 @@ class DockerExecutor(Defaults):
     ) -> None:
         """Run the `pre_start` hooks once the container has its volumes, and begin to record its output."""
 
-        def launch(own: ExecutionRequest, hook: Hook) -> None:
+        def launch(own: ExecutionRequest, hook: PreStartHook) -> None:
             provided = self._images.provide(own, log) if hook.image else (own, image)
             self._launch(*provided, lambda _: None)
 
@@ -516,7 +515,7 @@ class DockerExecutor(Defaults):
     def _make_own_image(self, request: ExecutionRequest) -> None:
         pull.obtain(
             self._engine,
-            str(request.params.get("image") or ""),
+            request.workload.image,
             lock_path=self._image_lock,
             timeout_s=NUMBERS.docker_pull_timeout_s,
             progress=request.progress,
@@ -528,7 +527,7 @@ class DockerExecutor(Defaults):
 
         A recording needs the engine's frames, which a terminal does not have.
         """
-        if request.type == AllocationType.TASK and not request.params.get(TTY):
+        if request.type == AllocationType.TASK and not request.workload.tty:
             folder = self._recording(request.execution_id).folder
             attach(self._engine, container, folder, request.covers)
 

@@ -12,13 +12,11 @@ import psutil
 from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import FILES, KEEP
-from deployments.ensemble.members.networks import attachments_of
-from deployments.ensemble.model import NO_NETWORK, SHARED_NETWORK
+from deployments.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
 from node.machine.rules.instances import public_id
-from workers.executors.base import LABEL, NOTES, Cause, ExecutionRequest, ExecutorError, Inside
+from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
@@ -30,6 +28,7 @@ from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.rules.seat import Seat
 from workers.executors.docker.starting import connecting, subpaths, updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
+from workers.executors.order import ExecutionRequest, Inside
 from workers.probes.ports import in_use
 
 APPEAR_TRIES = 100
@@ -112,7 +111,7 @@ class Launch:
             self.run()
 
     def _run(self) -> None:
-        if self._request.params.get(KEEP) and self._request.attempt > 1:
+        if self._request.workload.keep_container and self._request.attempt > 1:
             with self._engine.errors("looking for the container of the attempt before"):
                 self._changed |= self._resumptions.take_over(
                     self._request, self._document()["Labels"][provision.KEPT]
@@ -146,7 +145,7 @@ class Launch:
     def _demand_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
         if self._image_id and self._inspect(container)["Image"].removeprefix("sha256:") != self._image_id:
-            detail = f"image {self._request.params['image']} has changed during the start"
+            detail = f"image {self._request.workload.image} has changed during the start"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
     def _mounted(self, container: str) -> AbstractContextManager[None]:
@@ -170,7 +169,7 @@ class Launch:
                 scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
                 client.put_archive(container, "/", scripts)
         # The engine refuses even an empty archive for a read-only container.
-        if not resumed and (files := provision.texts_among(request.params.get(FILES) or ())):
+        if not resumed and (files := [file for file in request.workload.files if file.is_inline]):
             with self._engine.errors("copying the files"):
                 client.put_archive(container, "/", provision.files_archive(files))
         if request.copies and not resumed:
@@ -237,7 +236,7 @@ class Launch:
     def _network(self) -> str:
         """Return the engine's name of the container's first network."""
         request = self._request
-        mode = str(request.params.get("network_mode") or "")
+        mode = request.workload.network_mode
         if provision.host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
@@ -256,7 +255,7 @@ class Launch:
 
     def _created(self, document: dict[str, Any]) -> str:
         """Create the container and return its id."""
-        client, platform = self._engine.client(), chosen(self._engine, self._request.params)
+        client, platform = self._engine.client(), chosen(self._engine, self._request.workload)
         made = str(client.create_container_from_config(document, self._name, platform)["Id"])  # type: ignore[no-untyped-call]
         if self._is_astray():
             self._discard(made)
@@ -265,7 +264,7 @@ class Launch:
 
     def _is_astray(self) -> bool:
         """Say whether the usual network may belong to another deployment by now, because this one has ended."""
-        usual = any(not place.network.key for place in attachments_of(self._request.params))
+        usual = any(not place.network.key for place in self._request.workload.attachments)
         return bool(self._seated) and usual and self._networks.name(self._network_of) not in self._ends()
 
     def _document(self) -> dict[str, Any]:
@@ -285,7 +284,7 @@ class Launch:
         entrypoint = None
         if request.scripts:
             # The wrapper replaces the image's entrypoint, so it needs the complete command line.
-            entrypoint = provision.wrapped(provision.command_line(request.params, self._image()))
+            entrypoint = provision.wrapped(provision.command_line(request.workload, self._image()))
         document = provision.container(request, surroundings, entrypoint=entrypoint, check=self._check)
         of_nvidia = [gpu for gpu in request.gpus if vendor_name(str(gpu.get("vendor"))) == "NVIDIA"]
         # NVIDIA's runtime gives all GPUs to an image that asks for them, whoever holds them.
@@ -295,7 +294,7 @@ class Launch:
             document["Env"] = nvidia.environment(document["Env"], of_nvidia, searched=searched)
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
-        if request.params.get(KEEP):
+        if request.workload.keep_container:
             document["Labels"][provision.KEPT] = fingerprint(
                 request, "" if self._seated else network, self._bind_address, surroundings.host_config
             )
@@ -310,8 +309,8 @@ class Launch:
 
     def _image(self) -> dict[str, Any]:
         """Return the configuration of the image."""
-        image = self._request.image_id or str(self._request.params.get("image") or "")
-        found = inspected(self._engine, image, chosen(self._engine, self._request.params))
+        image = self._request.image_id or self._request.workload.image
+        found = inspected(self._engine, image, chosen(self._engine, self._request.workload))
         return found.get("Config") or {}
 
     def _searched(self) -> str:

@@ -6,15 +6,16 @@ import hashlib
 import math
 import os
 import re
-import shlex
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from capabilities.rules.numbers import Numbers
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.confinement import violations
 from node.volume.people import keeper_parts
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.process.cgroups import Group
 from workers.executors.process.entry import STAGE
 from workers.executors.process.sandbox import (
@@ -39,7 +40,7 @@ _RESERVED: Final = ("/", "/proc", "/dev", "/usr", "/etc", "/bin", "/sbin", "/lib
 def check(request: ExecutionRequest) -> None:
     """Refuse options that a sandboxed process cannot have. ExecutorError names all of them at once."""
     forbidden = violations(
-        request.params, (), request.allowances, path=f"allocations.{request.allocation_id}"
+        request.workload.document(), (), request.allowances, path=f"allocations.{request.allocation_id}"
     )
     if forbidden:
         detail = "; ".join(f"{reason.path}: {reason.message}" for reason in forbidden)
@@ -49,28 +50,28 @@ def check(request: ExecutionRequest) -> None:
         faults.append("a sandboxed process has no network, so it cannot have ports: use the docker executor")
     if request.gpus:
         faults.append("a sandboxed process cannot have GPUs: use the docker executor")
-    if request.params.get("image"):
+    if request.workload.image:
         faults.append(
             "a sandboxed process uses the node's own programs, not an image: use the docker executor"
         )
-    if request.params.get("user") not in (None, "", "nobody", str(INNER_ID), INNER_ID):
+    if request.workload.user not in ("", "nobody", str(INNER_ID)):
         faults.append("a sandboxed process runs as nobody: leave `user` out")
-    if not command_of(request.params):
+    if not command_of(request.workload):
         faults.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
     if request.ram_bytes <= 0 or request.cpu_centicores <= 0:
         faults.append("a sandboxed process needs limits for memory and CPU")
     for mount in request.mounts:
         if os.path.normpath(mount.destination) in _RESERVED or not mount.destination.startswith("/"):
             faults.append(f"nothing can be mounted at {mount.destination!r}: use a folder such as /data")
-    environment_of(request.params)
+    environment_of(request.workload)
     if faults:
         raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
 
 
 def demand_command(request: ExecutionRequest) -> None:
     """Raise ExecutorError if the machine has no such program, and neither a mount nor a script can bring it."""
-    program, given = command_of(request.params)[0], ["/proc", *(one.destination for one in request.mounts)]
-    places = places_of(program, environment_of(request.params)["PATH"], _directory(request.params))
+    program, given = command_of(request.workload)[0], ["/proc", *(one.destination for one in request.mounts)]
+    places = places_of(program, environment_of(request.workload)["PATH"], _directory(request.workload))
     if request.scripts or any(is_below(place, given) for place in places):
         return
     # The answer must not tell which files the machine has outside the sandbox.
@@ -79,27 +80,19 @@ def demand_command(request: ExecutionRequest) -> None:
         raise no_command(program)
 
 
-def _directory(params: Mapping[str, Any]) -> str:
-    asked = str(params.get("working_directory") or "")
+def _directory(workload: Workload) -> str:
+    asked = workload.working_directory
     return asked if asked.startswith("/") else os.path.normpath(f"/work/{asked}")
 
 
-def command_of(params: Mapping[str, Any]) -> list[str]:
-    """Return the command: `entrypoint`, then `cmd`. A single text is split as a shell would."""
-    words: list[str] = []
-    for name in ("entrypoint", "cmd"):
-        value = params.get(name) or []
-        words += shlex.split(value) if isinstance(value, str) else [str(word) for word in value]
-    return words
+def command_of(workload: Workload) -> list[str]:
+    """Return the command: `entrypoint`, then `cmd`."""
+    return [*workload.entrypoint, *workload.cmd]
 
 
-def environment_of(params: Mapping[str, Any]) -> dict[str, str]:
+def environment_of(workload: Workload) -> dict[str, str]:
     """Return the environment of the workload: that of the ensemble, and defaults for PATH, HOME and USER."""
-    given = params.get("environment") or {}
-    if isinstance(given, Mapping):
-        pairs = {str(name): str(value) for name, value in given.items()}
-    else:
-        pairs = {name: value for name, _, value in (str(item).partition("=") for item in given)}
+    pairs = dict(entry.partition("=")[::2] for entry in workload.environment)
     for name in pairs:
         if not _VARIABLE.fullmatch(name):
             detail = f"environment: {name!r} is not the name of a variable; write NAME=value"
@@ -156,9 +149,9 @@ def prepare(
         hostname=host,
         binds=binds,
         links=links,
-        command=command_of(request.params),
-        environment=environment_of(request.params),
-        directory=_directory(request.params),
+        command=command_of(request.workload),
+        environment=environment_of(request.workload),
+        directory=_directory(request.workload),
         root=f"{STAGE}/root" if ids else str(folder.path / "root"),
     )
     return {

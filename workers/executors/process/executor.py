@@ -17,22 +17,16 @@ from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.ensemble.model import AllocationType
+from deployments.ensemble.workload.model import Workload
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from node.workers.stopping import leave_if_stopping
 from workers.browse.here import Files
 from workers.browse.here import request as files_request
-from workers.executors.base import (
-    Availability,
-    Cause,
-    Execution,
-    ExecutionRequest,
-    ExecutorError,
-    State,
-    Stats,
-)
+from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
+from workers.executors.order import ExecutionRequest
 from workers.executors.process import archive, build, cgroups, logs, shim, usage
 from workers.executors.process.probe import Probe
 from workers.executors.process.state import Folder, execution_of, node_hash, shim_alive
@@ -381,7 +375,7 @@ class ProcessExecutor(Defaults):
             node_did=self.node_did,
             owner_did=self.node_did,
             type=AllocationType.TASK,
-            params={"cmd": ["true"]},
+            workload=Workload(cmd=("true",)),
             cpu_centicores=100,
             ram_bytes=64 << 20,
             disk_bytes=1 << 20,

@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS, Numbers
-from deployments.ensemble.members.machine import ALONE, UEFI
+from deployments.ensemble.workload.machine import ALONE, UEFI
+from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command, Terminal
-from workers.executors.base import Availability, Cause, Execution, ExecutionRequest, ExecutorError
+from workers.executors.base import Availability, Cause, Execution, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.process.executor import PROBES, ProcessExecutor
 from workers.executors.process.state import node_hash
 from workers.executors.vm import image
@@ -98,7 +100,7 @@ class SandboxedVmExecutor(ProcessExecutor):
 
 def _in_sandbox(request: ExecutionRequest) -> ExecutionRequest:
     """Return the request for the sandbox with the guest."""
-    if request.ports or request.params.get("expose"):
+    if request.ports or request.workload.expose:
         detail = (
             "a virtual machine has no network on this node, because Docker is missing: leave its ports out"
         )
@@ -111,4 +113,5 @@ def _in_sandbox(request: ExecutionRequest) -> ExecutionRequest:
         *qemu(request, kvm=False, seeded=bool(seed), folder=WORK),
     ]
     environment = {"GUEST": WORK} | seed | firmware_of(request)
-    return replace(request, params={"cmd": line, "environment": environment})
+    variables = tuple(f"{name}={text}" for name, text in environment.items())
+    return replace(request, workload=Workload(cmd=tuple(line), environment=variables))

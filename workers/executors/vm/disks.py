@@ -6,7 +6,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest
 from workers.executors.vm.guest import disks_of
 from workers.executors.vm.image import FOLDER
 

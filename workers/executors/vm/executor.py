@@ -8,21 +8,13 @@ from functools import cached_property
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.machine import KVM, UEFI
+from deployments.ensemble.workload.machine import KVM, UEFI
 from deployments.outside import Command, Terminal
-from workers.executors.base import (
-    Availability,
-    Cause,
-    Execution,
-    ExecutionRequest,
-    ExecutorError,
-    ExternalContainer,
-    State,
-    Unnamed,
-)
+from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.network import locked
+from workers.executors.order import ExecutionRequest, Unnamed
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
 from workers.executors.vm.console import Console

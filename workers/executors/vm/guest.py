@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from deployments.ensemble.members.machine import DISKS, MESSAGE, RAM_OVERHEAD_BYTES, UEFI, first_disk_bytes
+from deployments.ensemble.workload.machine import RAM_OVERHEAD_BYTES, first_disk_bytes
+from deployments.ensemble.workload.model import Workload
 from node.allowance.rules import for_device
-from workers.executors.base import ExecutionRequest
+from workers.executors.order import ExecutionRequest
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.image import FOLDER, REFERENCE, START, emulator
 
@@ -47,36 +48,36 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
         "--",
         *qemu(request, kvm=kvm_group is not None, seeded=bool(seed)),
     ]
-    options: dict[str, Any] = {
-        "image": REFERENCE,
-        "entrypoint": command,
-        "environment": [
+    workload = Workload(
+        image=REFERENCE,
+        entrypoint=tuple(command),
+        environment=(
             *(f"{name}={text}" for name, text in environment.items()),
             *(["KEPT=1"] if kept else []),
-        ],
-        "user": NOBODY,
-        "read_only": True,
-        "cap_drop": ["ALL"],
-        "stdin_open": True,  # the input of the console
-    }
+        ),
+        user=NOBODY,
+        read_only=True,
+        cap_drop=("ALL",),
+        stdin_open=True,  # the input of the console
+    )
     allowances: frozenset[str] = frozenset()
     if kvm_group is not None:
-        options |= {"devices": [KVM], "group_add": [str(kvm_group)]}
+        workload = replace(workload, devices=(KVM,), group_add=(str(kvm_group),))
         allowances = frozenset({for_device(KVM)})  # the emulator uses it, and not the workload
-    return replace(request, executor="vm", params=options, allowances=allowances, default_rights=False)
+    return replace(request, executor="vm", workload=workload, allowances=allowances, default_rights=False)
 
 
 def disks_of(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:
     """Yield the guest's disks in the order in which it sees them: file, image and size in bytes."""
-    if image := request.params.get("image"):
-        yield "disk.qcow2", str(image), str(first_disk_bytes(request.disk_bytes, request.params))
-    for number, disk in enumerate(request.params.get(DISKS) or (), 1):
-        yield f"disk{number}.qcow2", str(disk.get("image") or ""), str(disk["size"])
+    if image := request.workload.image:
+        yield "disk.qcow2", image, str(first_disk_bytes(request.disk_bytes, request.workload.disks))
+    for number, disk in enumerate(request.workload.disks, 1):
+        yield f"disk{number}.qcow2", disk.image, str(disk.size)
 
 
 def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FOLDER) -> list[str]:
     """Return the command line of QEMU. `folder`: where it can write."""
-    params = request.params
+    workload = request.workload
     line = [emulator(), "-nodefaults", "-no-user-config", "-display", "none", "-M", "q35"]
     if kvm:
         line += ["-accel", "kvm"]  # if that fails, QEMU takes the next one
@@ -97,14 +98,14 @@ def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FO
         line += ["-drive", f"if=virtio,file={folder}/{disk},format=qcow2,discard=unmap,detect-zeroes=unmap"]
     if seeded:
         line += ["-drive", f"if=virtio,readonly=on,format=vvfat,file=fat:{folder}/seed,label=CIDATA"]
-    if params.get("kernel_image"):
-        line += ["-kernel", str(params["kernel_image"])]
-        words = str(params.get("kernel_args") or KERNEL_ARGS).split(" ")
+    if workload.kernel_image:
+        line += ["-kernel", workload.kernel_image]
+        words = (workload.kernel_args or KERNEL_ARGS).split(" ")
         line += ["-append", " ".join(word for word in words if word != NO_PCI)]
         if ENDS_BY_REBOOT in words:
             line.append("-no-reboot")
-        if params.get("initrd"):
-            line += ["-initrd", str(params["initrd"])]
+        if workload.initrd:
+            line += ["-initrd", workload.initrd]
     else:
         line += ["-device", VIDEO]
     return line
@@ -112,36 +113,34 @@ def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FO
 
 def firmware_of(request: ExecutionRequest) -> dict[str, str]:
     """Return the variables by which `start-guest` chooses the firmware. A kernel needs none of the disk's."""
-    params, found = request.params, uefi()
-    wanted = "uefi" if params.get(UEFI) else "bios" if params.get("kernel_image") else "auto"
+    workload, found = request.workload, uefi()
+    wanted = "uefi" if workload.uefi else "bios" if workload.kernel_image else "auto"
     return {"FIRMWARE": wanted} | (found.environment if found else {})
 
 
 def _forwards(request: ExecutionRequest) -> Iterator[str]:
     """Yield an option for each port of the guest that others reach at the container."""
     published = {(port.protocol, port.private) for port in request.ports}
-    for protocol, port in sorted(
-        published | {("tcp", int(port)) for port in request.params.get("expose") or ()}
-    ):
+    for protocol, port in sorted(published | {("tcp", port) for port in request.workload.expose}):
         yield f"hostfwd={protocol}::{port}-:{port}"
 
 
 def seed_of(request: ExecutionRequest) -> Iterator[tuple[str, str]]:
     """Yield the variables from which the guest's seed is made: what cloud-init reads at the first boot."""
-    params: Mapping[str, Any] = request.params
-    if not any(params.get(key) for key in ("ssh_keys", "user_data", MESSAGE)):
+    workload = request.workload
+    if not (workload.ssh_keys or workload.user_data or workload.mmds_message):
         return
     # With another id, cloud-init would take a kept disk for a new machine and replace its SSH host keys.
-    asked = json.dumps([request.dns_name, params.get("ssh_keys"), params.get("user_data")])
+    asked = json.dumps([request.dns_name, workload.ssh_keys or None, workload.user_data or None])
     facts = {
         "instance-id": hashlib.sha256(asked.encode()).hexdigest()[:16],
         "local-hostname": request.dns_name,
-        "public-keys": [str(key) for key in params.get("ssh_keys") or ()],
+        "public-keys": workload.ssh_keys,
     }
-    if params.get(MESSAGE):
-        facts["mmds"] = _structured(str(params[MESSAGE]))
+    if workload.mmds_message:
+        facts["mmds"] = _structured(workload.mmds_message)
     yield "META_DATA", json.dumps(facts)  # JSON is YAML
-    yield "USER_DATA", str(params.get("user_data") or "#cloud-config\n{}\n")
+    yield "USER_DATA", workload.user_data or "#cloud-config\n{}\n"
 
 
 def _structured(text: str) -> Any:

@@ -34,7 +34,7 @@ def row() -> Allocation:
 
 def test_the_spec_holds_only_the_workload(row: Allocation) -> None:
     assert row.spec == row.deployment.ensemble["V1"]["allocations"]["one"]
-    assert (row.workload.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
+    assert (row.declared.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
     assert row.lasts_s is not None and row.lasts_s >= 3600
     assert row.bindings == (PortBinding(row.ports[0]["public"], 80),)
 

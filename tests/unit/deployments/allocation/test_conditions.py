@@ -76,6 +76,7 @@ def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
     assert due(deployment) == {"db"}
     world.started(deployment.allocations.get(name="db"))
     assert due(deployment) == {"setup"}
+    world.started(deployment.allocations.get(name="setup"))
     Allocation.objects.filter(name="db").update(health="healthy")
     assert due(deployment) == {"web"}
 

@@ -149,9 +149,9 @@ def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, o
 
 
 def test_a_container_that_has_filled_its_disk_is_not_kept(stopped: Deployment) -> None:
-    assert kept_of(stopped.pk)
+    assert kept_of([stopped.pk])[stopped.pk]
     Allocation.objects.update(reason="disk_limit")
-    assert kept_of(stopped.pk) == []
+    assert kept_of([stopped.pk])[stopped.pk] == []
 
 
 @pytest.mark.parametrize(
@@ -163,11 +163,11 @@ def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
 ) -> None:
     Peer.objects.create(did=SITE, version=version)
     Deployment.objects.update(site=SITE, status=status)
-    assert bool(kept_of(stopped.pk)) == stays
+    assert bool(kept_of([stopped.pk])[stopped.pk]) == stays
 
 
 def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment) -> None:
     Peer.objects.create(did=SITE, version="0.3.0")
     Deployment.objects.update(site=SITE)
     ended_note(SITE)
-    assert kept_of(stopped.pk) == []
+    assert kept_of([stopped.pk])[stopped.pk] == []

@@ -16,7 +16,8 @@ from deployments.allocation.services import health
 from deployments.allocation.services.names import ARRANGE
 from deployments.allocation.services.waking import SYNC
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.model import AllocationSpec, Execution, UpdateSpec
+from deployments.ensemble.model import AllocationSpec, UpdateSpec
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.ports import PortBinding
 from node import wake
 from tests.unit.deployments import updating, world
@@ -29,8 +30,8 @@ def member(key: str, naming: Naming = PLAIN, **facts: Any) -> Member:
 
 
 def spec(name: str, params: dict[str, Any] | None = None, **more: Any) -> AllocationSpec:
-    execution = Execution("docker", params or {})
-    return AllocationSpec(name=name, type="service", executor="docker", execution=execution, **more)
+    workload = Workload.of(params, "docker")
+    return AllocationSpec(name=name, type="service", executor="docker", workload=workload, **more)
 
 
 def test_the_front_gets_the_common_names_and_a_copy_keeps_its_own():

@@ -9,7 +9,7 @@ from django.db import connection
 from django.utils import timezone
 
 from bench.crowd import add
-from deployments.allocation.services.lifecycle import with_execution
+from deployments.allocation.services.assignments import assignments_on
 from deployments.allocation.services.names import changing
 from deployments.engine.due import under_way
 from deployments.models import Allocation, Deployment
@@ -32,7 +32,9 @@ def test_the_database_works_no_more_for_a_task_after_hundreds_have_ended(
         try:
             batch = Batch.of(node, owner, "0")
             row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
-            assert with_execution(row.execution_id) == row
+            assert [one.key for one in assignments_on(node.pk, [row.execution_id], timezone.now())] == [
+                row.pk
+            ]
             changing(row.deployment_id, node.pk)
             under_way(node, timezone.now())
             batch.end(0)

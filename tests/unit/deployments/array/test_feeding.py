@@ -59,7 +59,7 @@ def test_only_a_few_tasks_of_a_long_array_are_deployments(site: People) -> None:
 def test_a_task_finds_its_index_and_its_line_as_plain_text(site: People) -> None:
     array = batch(site, "", Lines=["", "${secret:key} $HOME"])
     spec = ensemble_in(array.task(2).deployment.version_id).allocations["main"]
-    assert spec.execution.params["environment"] == [
+    assert spec.workload.document()["environment"] == [
         "DMS_ARRAY_COUNT=1",
         "DMS_ARRAY_INDEX=2",
         "DMS_ARRAY_LINE=${secret:key} $HOME",

@@ -93,7 +93,7 @@ def _step(row: Allocation) -> bool:
         return world.ended(row, "stopped")
     if row.status != "pending":
         return False
-    if row.workload.execution.params["image"] == "broken":
+    if row.workload.document()["image"] == "broken":
         return world.ended(row, "start_failed", None)
     if row.desired == Desired.STANDBY and row.prepared_at is None:
         allocation_prepared(row)
@@ -101,7 +101,7 @@ def _step(row: Allocation) -> bool:
     if row.desired != Desired.RUN or not world.started(row):
         return False
     if row.type == "task":
-        failing = row.workload.execution.params["image"] == "failing"
+        failing = row.workload.document()["image"] == "failing"
         return world.ended(row, "exit_code" if failing else "completed", int(failing))
     return bool(Allocation.objects.filter(pk=row.pk).update(up_at=timezone.now() - timedelta(minutes=1)))
 

@@ -134,7 +134,7 @@ def test_an_ended_deployment_starts_again(scene: Scene, image: str, history: lis
     scene.apply(shop(service(image)))
     scene.work()
     assert (scene.row.status, scene.history()) == ("Running", history)
-    assert scene.row.allocations.get(name="web").workload.execution.params["image"] == image
+    assert scene.row.allocations.get(name="web").workload.document()["image"] == image
 
 
 def test_the_second_editor_of_a_version_learns_who_has_changed_what(scene: Scene) -> None:

@@ -17,7 +17,7 @@ from tests.unit.deployments.change.conftest import Scene, service, shop
 
 
 def image(scene: Scene) -> str:
-    return str(scene.row.allocations.get(name="web").workload.execution.params["image"])
+    return str(scene.row.allocations.get(name="web").workload.document()["image"])
 
 
 def go_through(scene: Scene, *images: str) -> None:

@@ -73,7 +73,7 @@ def test_a_value_does_not_reach_another_service_through_an_alias() -> None:
         '{type: docker, image: "db:1"}', "*same"
     )
     found = parse(with_settings(text, {"web": {"image": "shop:2"}})).required().allocations
-    assert [one.execution.params["image"] for one in found.values()] == ["shop:2", "shop:1"]
+    assert [one.workload.document()["image"] for one in found.values()] == ["shop:2", "shop:1"]
 
 
 def texts() -> list[str]:

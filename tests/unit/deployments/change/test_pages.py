@@ -63,7 +63,7 @@ def test_a_review_changes_nothing_and_has_the_changes_of_form_and_text(scene: Sc
 def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: Pages) -> None:
     shown = pages.post("change/", source=scene.row.source, base=1, **field("command", "", "sh -c 'a > b'"))
     web = parse(shown.context["draft"].text).required().allocations["web"]
-    assert list(web.execution.params["cmd"]) == ["sh", "-c", "a > b"]
+    assert list(web.workload.document()["cmd"]) == ["sh", "-c", "a > b"]
 
 
 @pytest.mark.parametrize(

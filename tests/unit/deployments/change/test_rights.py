@@ -88,7 +88,7 @@ def test_a_guest_changes_what_the_deployment_has_and_adds_what_is_free(shared: S
     shared.apply(tree, shared.bob)
     shared.work()
     rows = {row.name: row for row in shared.row.allocations}
-    assert rows["web"].workload.execution.params["registry_login"] == {"secret": "login.reg.example"}
+    assert rows["web"].workload.document()["registry_login"] == {"secret": "login.reg.example"}
     assert {row.owner for row in rows.values()} == {shared.alice}
     assert shared.ask("info/history", ID=shared.key)["Versions"][0]["author_name"] == "bob"
 

@@ -20,9 +20,7 @@ def scaled_after_a_release(scene: Scene) -> None:
 
 def images(scene: Scene) -> dict[str, str]:
     scene.work()
-    return {
-        row.name: row.workload.execution.params["image"] for row in scene.row.allocations.exclude(name="db")
-    }
+    return {row.name: row.workload.document()["image"] for row in scene.row.allocations.exclude(name="db")}
 
 
 def test_a_rollback_says_that_it_undoes_only_a_scale(scene: Scene) -> None:

@@ -16,7 +16,6 @@ from deployments.allocation.services.uptime import allocations_up
 from deployments.change.services import change_apply, change_of
 from deployments.content.services import Counts, Revised, revised
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.members.container import bundles_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.services import store_of
 from deployments.given import completed, read_given
@@ -91,7 +90,7 @@ class Project:
             text = subprocess.check_output(command, cwd=release, env=environment, text=True)
             store.add_all([path.read_bytes() for path in chunks.iterdir()])
         for spec in read_given(text).parsed.required().allocations.values():
-            for digest in bundles_of(spec.execution.params):
+            for digest in spec.workload.bundles:
                 store.complete(digest)
         return text
 

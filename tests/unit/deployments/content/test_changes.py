@@ -6,7 +6,6 @@ import os
 import shutil
 import tarfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.content.files import files_changed
 from deployments.content.services import Counts, revised
 from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.members.container import bundles_of
+from deployments.ensemble.workload.model import Workload
 from deployments.files.services import store_of
 from deployments.models import Allocation, AllocationSecrets, Version
 from deployments.outside import OUTSIDE
@@ -68,7 +67,7 @@ def test_a_file_that_the_build_ignores_changes_nothing(project: Project) -> None
 
 def test_the_difference_of_two_folders_names_their_files(project: Project) -> None:
     def config() -> str:
-        params = project.ensemble().allocations["web"].execution.params
+        params = project.ensemble().allocations["web"].workload.document()
         return str(next(file["bundle"] for file in params["files"] if file["path"] == "/config"))
 
     before = config()
@@ -80,8 +79,8 @@ def test_the_difference_of_two_folders_names_their_files(project: Project) -> No
 def test_files_that_the_site_has_lost_are_not_taken_over(project: Project) -> None:
     shutil.rmtree(store_of(project.owner).root)
     os.utime(project.folder / "site" / "index.html", (1, 1))
-    params = project.revised().ensemble.allocations["web"].execution.params
-    assert all(map(store_of(project.owner).has, bundles_of(params)))
+    params = project.revised().ensemble.allocations["web"].workload.document()
+    assert all(map(store_of(project.owner).has, Workload.of(params).bundles))
 
 
 def test_a_new_value_of_a_secret_replaces_its_services_once(project: Project) -> None:
@@ -131,13 +130,13 @@ class Registry:
 
     def __init__(self) -> None:
         self.tags = dict.fromkeys((DB, WORKER, PYTHON), OLD)
-        self.asked: list[dict[str, Any]] = []
+        self.asked: list[Workload] = []
 
-    def __call__(self, params: Any) -> str:
-        self.asked.append(params)
-        if params["image"] not in self.tags:
+    def __call__(self, workload: Workload) -> str:
+        self.asked.append(workload)
+        if workload.image not in self.tags:
             raise Refusal("tag_unknown", "it does not exist")
-        return self.tags[params["image"]]
+        return self.tags[workload.image]
 
 
 @pytest.fixture
@@ -166,7 +165,7 @@ def test_a_later_change_keeps_the_image_that_pull_has_found(project: Project, re
     registry.tags[DB] = NEW
     assert project.apply(Counts.TAGS)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
-    assert project.revised().ensemble.allocations["db"].execution.params["image"] == f"{DB}@{NEW}"
+    assert project.revised().ensemble.allocations["db"].workload.document()["image"] == f"{DB}@{NEW}"
 
 
 def test_a_digest_that_its_author_removes_is_a_change(project: Project) -> None:
@@ -184,13 +183,13 @@ def test_pull_asks_with_the_login_of_the_owner_and_says_what_fails(
     del registry.tags[WORKER]
     with pytest.raises(Refusal, match=f"allocations.worker: cannot find out whether {WORKER} has moved"):
         project.apply(Counts.TAGS)
-    assert [one["registry_login"]["password"] for one in registry.asked] == ["first"] * 3
+    assert [one.registry_login.password for one in registry.asked] == ["first"] * 3
 
 
 def test_another_site_cannot_make_this_one_ask_any_host(project: Project, registry: Registry) -> None:
     Allocation.objects.filter(name="web").update(image=f"sha256:web other.example.org/python:3@{OLD}")
     assert project.replaced(Counts.TAGS) == {"web"}
-    assert {one["image"] for one in registry.asked} == {DB, WORKER}
+    assert {one.image for one in registry.asked} == {DB, WORKER}
 
 
 def test_going_back_replaces_what_ran_another_image_under_the_same_name(
@@ -219,5 +218,5 @@ def test_what_release_0_2_has_deployed_stays_until_it_changes(written: Project, 
     assert written.replaced() == {"web"}
     assert written.apply()
     written.settle()
-    assert written.serving("web").workload.execution.params["keep_container"]
+    assert written.serving("web").workload.document()["keep_container"]
     assert not written.apply()

@@ -143,7 +143,7 @@ def test_a_new_reader_leaves_the_writer_and_its_volume(project: Project) -> None
     assert project.replaced() == {"worker"}
     assert project.apply()
     project.settle()
-    assert {one.src for name in ("web", "worker") for one in project.serving(name).workload.volumes} == {
+    assert {one.src for name in ("web", "worker") for one in project.serving(name).declared.volumes} == {
         "shop_config"
     }
 

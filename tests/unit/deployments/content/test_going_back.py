@@ -9,7 +9,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import Numbers
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import update_cancel
-from deployments.ensemble.members.container import bundles_of
+from deployments.ensemble.workload.model import Workload
 from deployments.files.services import files_in_use, files_kept, store_of
 from deployments.image.kept import image_ran, image_to_run, images_kept_on, images_running
 from deployments.image.rules import Ran
@@ -26,8 +26,8 @@ FIRST = Ran("sha256:first", ("registry.example.org/db:17@sha256:1",))
 
 
 def files(project: Project) -> set[str]:
-    specs = (project.serving(name).workload.execution.params for name in ("web", "db"))
-    return {digest for params in specs for digest in bundles_of(params)}
+    specs = (project.serving(name).workload.document() for name in ("web", "db"))
+    return {digest for params in specs for digest in Workload.of(params).bundles}
 
 
 def cancel(project: Project) -> None:

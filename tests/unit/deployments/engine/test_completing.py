@@ -124,5 +124,5 @@ def test_a_site_of_release_0_1_is_given_a_task_which_it_leaves_alone(version: st
 def test_only_sites_that_can_keep_containers_are_asked_to(version: str, keeps: bool) -> None:
     ensemble = translate("services: {web: {image: a, volumes: [/cache]}}").ensemble
     assert ensemble is not None
-    params = for_release(ensemble, version).allocations["web"].execution.params
+    params = for_release(ensemble, version).allocations["web"].workload.document()
     assert ("keep_container" in params, "unnamed_volumes" in params) == (keeps, keeps)

@@ -88,7 +88,7 @@ def waited(row: Deployment) -> None:
 
 
 def variables(name: str) -> list[str]:
-    return list(copy(name).workload.execution.params["environment"])
+    return list(copy(name).workload.document()["environment"])
 
 
 def test_each_copy_learns_its_rank_the_size_and_the_names() -> None:
@@ -231,7 +231,8 @@ def test_another_size_replaces_all_copies(size: int) -> None:
     row = running(group(type="service"))
     scaled = change_scaled(row, row.owner, {"train": size}).ensemble
     assert all(
-        f"DMS_GROUP_SIZE={size}" in one.execution.params["environment"] for one in scaled.allocations.values()
+        f"DMS_GROUP_SIZE={size}" in one.workload.document()["environment"]
+        for one in scaled.allocations.values()
     )
     changed(row, group(type="service", replicas=size))
     deployment_advance(row.pk)

@@ -54,7 +54,10 @@ def test_dependents_supervisors_and_shared_networks_follow() -> None:
 def test_the_name_of_the_service_leads_to_each_copy() -> None:
     check = {"type": "http", "endpoint": "http://shop.example/health"}
     copy = read(shop(2, web={"dns_name": "shop.example", "healthcheck": check})).allocations["web-2"]
-    assert (copy.dns_name, copy.execution.params["network_aliases"]) == ("shop-2.example", ["shop.example"])
+    assert (copy.dns_name, copy.workload.document()["network_aliases"]) == (
+        "shop-2.example",
+        ["shop.example"],
+    )
 
 
 def test_a_copy_takes_no_name_that_is_there() -> None:

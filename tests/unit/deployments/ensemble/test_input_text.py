@@ -31,7 +31,7 @@ LARGE = "A=some value\n" * 100_000
 
 def params(ensemble: str | None) -> Any:
     (spec,) = parse(ensemble or "").required().allocations.values()
-    return spec.execution.params
+    return spec.workload.document()
 
 
 def run(**options: Any) -> Any:

@@ -9,7 +9,7 @@ import pytest
 
 from deployments.ensemble import parse
 from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.members.container import bundles_of
+from deployments.ensemble.workload.model import Workload
 
 DIGEST = "ab" * 32
 
@@ -32,13 +32,13 @@ def test_an_uploaded_file_travels_and_has_a_place() -> None:
         ensemble({"kernel_image": "/images/vmlinuz", "expose": [80], "ssh_keys": ["ssh-ed25519 A"]})
     )
     assert (parsed.errors, parsed.warnings) == ((), ())
-    params = parsed.required().allocations["a"].execution.params
+    params = parsed.required().allocations["a"].workload.document()
     assert (params["image"], params["kernel_image"], params["expose"]) == (
         "/files/image",
         "/images/vmlinuz",
         [80],
     )
-    assert bundles_of(params) == [DIGEST]
+    assert Workload.of(params).bundles == [DIGEST]
     again = parse(json.dumps(ensemble_document(parsed.required()))).required()
     assert again == parsed.required()
 
@@ -54,8 +54,8 @@ def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
     parsed = parse(ensemble(execution, executor="firecracker"))
     assert (parsed.errors, parsed.warnings) == ((), ())
     spec = parsed.required().allocations["a"]
-    assert (spec.executor, spec.execution.type) == ("vm", "vm")
-    params = dict(spec.execution.params)
+    assert (spec.executor, spec.workload.type) == ("vm", "vm")
+    params = dict(spec.workload.document())
     assert (params["image"], params["kernel_image"]) == ("/k/disk.raw", "/k/vmlinux")
     assert params["kernel_args"] == "console=ttyS0 reboot=k panic=1 root=/dev/vda rw"
     assert params["mmds_message"] == '{"role": "db"}'
@@ -75,14 +75,14 @@ def test_a_kernel_gets_the_default_arguments_of_firecracker_unless_it_has_its_ow
 ) -> None:
     execution = {"type": "firecracker", "kernel_image": "/k/vmlinux"} | given
     spec = parse(ensemble(execution, executor="firecracker")).required().allocations["a"]
-    assert spec.execution.params["kernel_args"] == arguments
+    assert spec.workload.document()["kernel_args"] == arguments
 
 
 def test_an_image_can_come_from_the_web() -> None:
     checksum = f"sha512:{'ab' * 64}"
     parsed = parse(ensemble({"image": "https://example.org/a.qcow2", "checksum": checksum}))
     assert (parsed.errors, parsed.warnings) == ((), ())
-    params = parsed.required().allocations["a"].execution.params
+    params = parsed.required().allocations["a"].workload.document()
     assert params["image"] == "/files/image"
     assert params["files"] == [
         {"path": "/files/image", "url": "https://example.org/a.qcow2", "checksum": checksum}
@@ -93,7 +93,7 @@ def test_an_image_can_come_from_the_web() -> None:
 def test_disks_share_the_disk_of_the_allocation() -> None:
     disks = [{"size": "256MiB"}, {"size": "128MiB", "image": DIGEST}]
     parsed = parse(ensemble({"disks": disks}))
-    params = parsed.required().allocations["a"].execution.params
+    params = parsed.required().allocations["a"].workload.document()
     assert params["disks"] == [{"size": 256 << 20}, {"size": 128 << 20, "image": "/files/disk2"}]
     assert {"path": "/files/disk2", "bundle": DIGEST} in params["files"]
     assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()

@@ -338,12 +338,12 @@ def test_null_executor_needs_no_quotes():
     text = json.dumps(changed(X, {})).replace('"executor": "docker"', '"executor": null')
     text = text.replace('"execution": {}', '"execution": {"type": null, "x": 1}')
     spec = parse(text).required().allocations["a"]
-    assert (spec.executor, spec.execution.type, spec.execution.params) == ("null", "null", {"x": 1})
+    assert (spec.executor, spec.workload.type, spec.workload.document()) == ("null", "null", {"x": 1})
 
 
 def test_unknown_execution_members_are_passed_through_with_a_warning():
     parsed = parse(json.dumps(changed(f"{X}/args", ["x"])))
-    assert parsed.required().allocations["a"].execution.params["args"] == ["x"]
+    assert parsed.required().allocations["a"].workload.document()["args"] == ["x"]
     (warning,) = parsed.warnings
     assert "`cmd`" in warning.hint
 
@@ -410,7 +410,7 @@ def test_server_refuses_placeholders_and_takes_literals():
     assert error.path == "allocations.a.execution.cmd[0]"
     assert "$${...}" in error.hint
     parsed = parse(json.dumps(changed(f"{X}/cmd", ["$${HOME}"])))
-    assert parsed.required().allocations["a"].execution.params["cmd"] == ["${HOME}"]
+    assert parsed.required().allocations["a"].workload.document()["cmd"] == ["${HOME}"]
 
 
 @pytest.mark.parametrize("mark", ["{$contract}", "{{ name }}", "{{name}}"])
@@ -424,7 +424,7 @@ def test_a_mark_is_named_in_the_place_of_a_value_and_is_text_in_quotes(mark):
 def test_go_templates_in_commands_are_left_alone():
     words = ["docker", "ps", "--format", "{{.Names}} {{ end }} {{json .}}"]
     parsed = parse(json.dumps(changed(f"{X}/cmd", words)))
-    assert parsed.required().allocations["a"].execution.params["cmd"] == words
+    assert parsed.required().allocations["a"].workload.document()["cmd"] == words
 
 
 def test_manifest_of_an_allocation():

@@ -11,7 +11,6 @@ from deployments.ensemble import parse as parse_text
 from deployments.ensemble.keywords import keywords
 from deployments.ensemble.members import (
     allocations,
-    execution,
     healthcheck,
     nodes,
     resources,
@@ -24,6 +23,7 @@ from deployments.ensemble.schema import ensemble_schema
 from deployments.ensemble.text.load import load
 from deployments.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.ensemble.text.tree import plain
+from deployments.ensemble.workload.reading import SHAPES
 from deployments.matching.cost import WEIGHTS
 
 HOME = Path(__file__).resolve().parents[4]
@@ -84,7 +84,7 @@ def test_the_page_lists_the_members_of_each_execution():
         for row in table_of_the_page("Execution")
         for name in names_in(row[0])
     }
-    known = {executor: shape.known - {"type"} for executor, shape in execution.SHAPES.items()}
+    known = {executor: shape.known - {"type"} for executor, shape in SHAPES.items()}
     assert rows == known | {"null": set()}
 
 

@@ -75,7 +75,7 @@ services:
 def test_a_compose_file_shares_networks(mode: str, found: str) -> None:
     done = translate(COMPOSE % mode)
     assert done.ensemble is not None, done.errors
-    assert done.ensemble.allocations["fetch"].execution.params["network_mode"] == found
+    assert done.ensemble.allocations["fetch"].workload.document()["network_mode"] == found
     assert not [problem for problem in done.not_carried if "network_mode" in problem.path]
 
 

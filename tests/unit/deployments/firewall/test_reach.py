@@ -21,7 +21,7 @@ from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.firewall.guests import container, job, site
 from workers.executors.base import ExecutorError
-from workers.runner.request import request_of
+from workers.runner.request import order_for
 
 
 def reach(deployment, node):
@@ -77,11 +77,11 @@ def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
 def test_the_executor_gets_the_firewall_with_each_start(node, settings):
     record(node, Proof(True))
     guest, sealed = job(site("lab"), container()), own(node, container(egress="none"))
-    assert request_of(guest.instances.get()).egress == Egress(Reach.INTERNET)
-    assert request_of(sealed.instances.get()).egress == Egress(Reach.NOTHING)
+    assert order_for(guest.instances.get()).egress == Egress(Reach.INTERNET)
+    assert order_for(sealed.instances.get()).egress == Egress(Reach.NOTHING)
     settings.FIREWALL = False
     with pytest.raises(ExecutorError, match="the firewall is off here"):
-        request_of(sealed.instances.get())
+        order_for(sealed.instances.get())
 
 
 def test_work_that_joins_another_network_has_the_firewall_of_that(node):
@@ -94,9 +94,9 @@ def test_work_that_joins_another_network_has_the_firewall_of_that(node):
         deployment_advance(deployment.pk)
         return deployment.instances.get()
 
-    assert request_of(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
+    assert order_for(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
     with pytest.raises(ExecutorError, match="the network that it joins has a way out"):
-        request_of(joining(own(node, container()), egress="none"))
+        order_for(joining(own(node, container()), egress="none"))
 
 
 def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):

@@ -14,7 +14,6 @@ from django.core.cache import cache
 from django.test import Client
 from django.utils import timezone
 
-from deployments.ensemble.members.container import bundles_of
 from deployments.files.services import store_of
 from deployments.hook.applying import hook_apply, hooks_due
 from deployments.models import HookCall
@@ -75,7 +74,7 @@ class Hooked:
 
     def page(self) -> str:
         """Return the file that the wanted version mounts."""
-        [digest] = bundles_of(ensemble_in(self.scene.row.version_id).allocations["web"].execution.params)
+        [digest] = ensemble_in(self.scene.row.version_id).allocations["web"].workload.bundles
         return (store_of(self.scene.alice).file(digest, "page", 100) or b"").decode()
 
 

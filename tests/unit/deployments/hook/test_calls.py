@@ -179,7 +179,7 @@ def test_each_call_takes_the_image_that_a_tag_names_then(
         scene.work()
         Allocation.objects.update(image="sha256:" + "0" * 64)
     specs = ensemble_in(scene.row.version_id).allocations
-    assert [specs[name].execution.params["image"] for name in ("web", "db")] == [
+    assert [specs[name].workload.document()["image"] for name in ("web", "db")] == [
         "web:1@sha256:" + "b" * 64,
         fixed,
     ]

@@ -12,6 +12,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.workload.model import Workload
 from deployments.image.rules import image_of
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.models import Allocation
@@ -120,7 +121,7 @@ def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -
     params["build"] = {"context": "0" * 64}
     row.save(update_fields=["spec"])
     built = image_of(
-        params, node=place.node.identity.did, owner=place.alice.did, deployment=row.deployment_id
+        Workload.of(params), node=place.node.identity.did, owner=place.alice.did, deployment=row.deployment_id
     )
     assert images_used_on(place.node) >= {built} and built.startswith("dms-build.local/web:")
     assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == []

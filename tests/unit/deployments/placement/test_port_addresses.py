@@ -18,13 +18,14 @@ from deployments.ensemble import parse, parse_document
 from deployments.ensemble.document import ensemble_document, ensemble_of, node_document
 from deployments.ensemble.manifest import allocation_manifest
 from deployments.ensemble.parts import addresses_of
+from deployments.ensemble.workload.model import Workload
 from deployments.rules.ports import PortBinding
 from deployments.translate import translate
 from node.machine.rules.binding import read_binding, written
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.rules.container import Surroundings, container
+from workers.executors.order import ExecutionRequest
 
 DOCKER = {"type": "docker", "image": "alpine:3"}
 
@@ -93,7 +94,7 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
         node_did="did:key:n",
         owner_did="did:key:o",
         type="service",
-        params=DOCKER,
+        workload=Workload.of(DOCKER),
         cpu_centicores=1,
         ram_bytes=1,
         disk_bytes=1,

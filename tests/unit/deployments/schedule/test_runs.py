@@ -33,7 +33,7 @@ def test_a_run_is_a_deployment_that_knows_its_time(clock: Clock) -> None:
     clock.at(ONE)
     made, [run] = Deployment.objects.get(), clock.shown()["Runs"]
     assert (run["State"], run["EnsembleID"], made.name) == ("completed", made.pk, "nightly")
-    environment = made.allocations.get().workload.execution.params["environment"]
+    environment = made.allocations.get().workload.document()["environment"]
     assert environment == ["DMS_SCHEDULED_AT=2027-03-26T13:00:00Z"]
     assert clock.scene.ask("list")["Total"] == 0
 

@@ -181,7 +181,7 @@ def test_a_scheduled_one_off_follows_the_version_of_its_deployment(clock: Clock)
     )
     clock.at(HOUR)
     run = Deployment.objects.get(pk=clock.shown("shop-web")["Runs"][0]["EnsembleID"])
-    params = run.allocations.get().workload.execution.params
+    params = run.allocations.get().workload.document()
     assert (params["image"], params["cmd"]) == ("web:2", ["tidy"])
 
 

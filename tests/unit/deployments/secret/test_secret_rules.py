@@ -15,6 +15,7 @@ from deployments.bids.rules.request import Requested
 from deployments.ensemble import parse, parse_document
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.secrets import filled, named_in
+from deployments.ensemble.workload.model import Workload
 from deployments.logs.text import Piece
 from deployments.secret.rules.masking import Covers, shown, stand_ins
 from deployments.secret.rules.registries import host_in, login_name, registry_of
@@ -38,13 +39,13 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
         registry_login={"username": "me", "password": "${secret:REGISTRY}"},
     )
     found = parse(text).required()
-    params = found.allocations["one"].execution.params
-    assert named_in(params) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
+    workload = found.allocations["one"].workload
+    assert named_in(workload) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
     assert Requested.of(found).later_features >= {"secrets"}
     # The stored document, and the one that travels, mean the same.
     assert parse_document(ensemble_document(found)).required() == found
     values = {"PASSWORD": b"$${s3}${secret:A}", "lab/vision/KEY": b"\x00\xff", "REGISTRY": b"r"}
-    done = filled(params, values)
+    done = filled(workload, values).document()
     assert done["environment"] == [
         "LITERAL=${secret:PASSWORD}",
         "A=1",
@@ -52,9 +53,9 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
     ]
     assert done["files"][0] == {"path": "/etc/key", "base64": "AP8=", "mode": "0444"}
     assert done["registry_login"] == {"username": "me", "password": "r"}
-    assert named_in(done) == set()
+    assert named_in(Workload.of(done)) == set()
     with pytest.raises(Refusal, match="no text"):
-        filled(params, values | {"PASSWORD": b"\x00"})
+        filled(workload, values | {"PASSWORD": b"\x00"})
 
 
 @pytest.mark.parametrize(
@@ -85,7 +86,7 @@ def test_compose_files_name_secrets_of_the_site() -> None:
     )
     assert (done.errors, done.not_carried) == ((), ())
     assert done.ensemble is not None
-    params = done.ensemble.allocations["web"].execution.params
+    params = done.ensemble.allocations["web"].workload.document()
     assert params["environment"] == ["NOT=${secret:API}"]
     assert params["secret_environment"] == ["KEY=${secret:API}"]
     assert params["files"] == [

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from deployments.ensemble.members.networks import Network
+from deployments.ensemble.workload.networks import Network
 from deployments.subnet.rules.checks import fault_of
 from deployments.subnet.rules.parties import Memory, Need, Party
 from deployments.subnet.rules.planning import Wish, next_plan, troubles_of

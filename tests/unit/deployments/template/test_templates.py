@@ -53,7 +53,7 @@ def test_no_text_changes_the_structure(image, words, variables, port) -> None:
     assert read(one, text) == values
     ensemble = parse(text).ensemble
     if ensemble is not None:
-        params = ensemble.allocations["main"].execution.params
+        params = ensemble.allocations["main"].workload.document()
         assert (params["image"], params.get("cmd", [])) == (image, words)
         assert (params.get("environment", []), params["expose"]) == (lines, [port])
 
@@ -65,7 +65,7 @@ def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
     text = fill(one, values)
     ensemble = parse(text).ensemble
     assert ensemble is not None
-    params = next(iter(ensemble.allocations.values())).execution.params
+    params = next(iter(ensemble.allocations.values())).workload.document()
     assert params["files"] == [{"path": "/work", "bundle": "a" * 64, "read_only": False}]
     assert params["working_directory"] == "/work"
     assert read(one, text) == values == read(one, text.replace("\n", "\r\n"))

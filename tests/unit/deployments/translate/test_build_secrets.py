@@ -33,11 +33,11 @@ class WithSecret(Sources):
 
 def test_the_node_gets_each_secret_by_its_id() -> None:
     done = translate(TEXT, environ={"TOKEN": "a ${b}"}, files={"./npmrc": "line\n"}.get, beside=WithSecret())
-    params = spec(done, "web").execution.params
-    assert named_in(params) == {"pip"}
-    on_node = filled(params, {"pip": b"\xff"})
+    workload = spec(done, "web").workload
+    assert named_in(workload) == {"pip"}
+    on_node = filled(workload, {"pip": b"\xff"})
     assert build_values(on_node) == {"npmrc": b"line\n", "key": b"a ${b}", "stored": b"\xff"}
-    names = {image_of(one, node="n", owner="o", deployment="d") for one in (params, on_node)}
+    names = {image_of(one, node="n", owner="o", deployment="d") for one in (workload, on_node)}
     assert len(names) == 1
     listed = {note.path.removeprefix("services.web.build.") for note in done.not_carried}
     assert listed == {"secrets[1].mode", "network", "provenance"}

@@ -308,7 +308,7 @@ def test_a_value_without_a_counterpart_is_listed_once(members: str, path: str) -
 )
 def test_each_form_that_compose_takes_is_read(members: str, key: str, value: object) -> None:
     done = web(members)
-    assert done.ensemble and done.ensemble.allocations["web"].execution.params[key] == value
+    assert done.ensemble and done.ensemble.allocations["web"].workload.document()[key] == value
 
 
 def test_restarting_with_the_owner_of_the_network_is_not_listed() -> None:
@@ -330,7 +330,7 @@ def test_a_service_has_the_name_of_its_container_if_the_project_uses_it(
 ) -> None:
     done = web(members, "configs: {upstream: {content: 'server shop-db-1;'}}")
     assert done.ensemble
-    assert list(done.ensemble.allocations["db"].execution.params.get("network_aliases", ())) == aliases
+    assert list(done.ensemble.allocations["db"].workload.document().get("network_aliases", ())) == aliases
 
 
 def test_the_container_name_of_a_copy_is_listed() -> None:

@@ -80,7 +80,7 @@ def read(text: str, files: dict[str, str | bytes] | None = None, **options: Any)
 
 def params(done: Translation, name: str = "web") -> dict[str, Any]:
     assert done.ensemble is not None, done.errors
-    found: dict[str, Any] = done.ensemble.allocations[name].execution.params
+    found: dict[str, Any] = done.ensemble.allocations[name].workload.document()
     return found
 
 

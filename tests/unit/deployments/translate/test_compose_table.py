@@ -150,7 +150,7 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
         assert "the node's owner must allow it" in listed[0]
     elif said == "not carried":
         assert listed
-        assert name not in done.ensemble.allocations["web"].execution.params
+        assert name not in done.ensemble.allocations["web"].workload.document()
 
 
 # The judge needs no GPU, names each project itself, and compares one container of a service. On old engines, Compose

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from deployments.allocation.rules.names import Member, layout_of, naming_of
 from deployments.bids.rules.request import LATER_FEATURES, _later_features
 from deployments.ensemble import parse
-from deployments.ensemble.members.networks import IN_NETWORKS, attachments_of
+from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.rules.ports import PortBinding
 from deployments.rules.versions import outline
 from deployments.run.rules import Command, one_off
@@ -34,7 +34,7 @@ def project(networks: Any, **services: Tree) -> Translation:
 
 def joined(done: Translation, name: str) -> Any:
     assert done.ensemble is not None, done.errors
-    return done.ensemble.allocations[name].execution.params.get(IN_NETWORKS)
+    return done.ensemble.allocations[name].workload.document().get(IN_NETWORKS)
 
 
 def listed(done: Translation) -> set[str]:
@@ -185,7 +185,7 @@ def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_
     spec = ensemble.allocations["db"]
     assert outline(ensemble)["db"].gap() == "only one instance can have its fixed address"
     task = one_off(ensemble, spec, Command(), of="0" * 64, peer="").allocations["db-run"]
-    assert task.execution.params[IN_NETWORKS] == [{"name": "fixed", "subnet": "172.28.0.0/24"}]
+    assert task.workload.document()[IN_NETWORKS] == [{"name": "fixed", "subnet": "172.28.0.0/24"}]
     assert IN_NETWORKS in _later_features(ensemble.nodes["node1"], [spec])
     assert LATER_FEATURES[IN_NETWORKS] == "0.3.0"
 
@@ -225,7 +225,7 @@ def test_any_addresses_are_refused_or_lie_in_their_subnet(config, place):
     if done.ensemble is None:
         assert done.errors and all(one.line for one in done.errors)
         return
-    (one,) = attachments_of(done.ensemble.allocations["web"].execution.params)
+    (one,) = done.ensemble.allocations["web"].workload.attachments
     if one.network.subnet:
         subnet, gateway = IPv4Network(one.network.subnet), one.network.machine_address
         assert gateway != one.address

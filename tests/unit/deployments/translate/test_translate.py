@@ -129,7 +129,7 @@ environment:
         environ={"B": "two"},
         files={"web.env": "FROM_FILE=theirs\nexport D='four # no'  \n"}.get,
     )
-    params = spec(done).execution.params
+    params = spec(done).workload.document()
     assert params["cmd"] == ["serve", "--name", "two words", "$HOME"]
     assert params["entrypoint"] == ["/bin/sh", "-c"]
     assert (params["working_directory"], params["user"]) == ("/srv", "1000")
@@ -148,7 +148,7 @@ environment:
 
 def test_a_shells_own_variables_stay() -> None:
     done = service('command: ["sh", "-c", "echo $${HOME:-x}"]')
-    assert spec(done).execution.params["cmd"][2] == "echo ${HOME:-x}"
+    assert spec(done).workload.document()["cmd"][2] == "echo ${HOME:-x}"
 
 
 def test_ports() -> None:
@@ -196,13 +196,13 @@ def test_volumes() -> None:
         "/named": ("shop_named", True),
         "/var/run/docker.sock": ("/var/run/docker.sock", False),
     }
-    assert spec(done).execution.params["unnamed_volumes"] == ["/anonymous"]
+    assert spec(done).workload.document()["unnamed_volumes"] == ["/anonymous"]
     assert len(lost(done)) == 5
 
 
 def test_a_volume_without_a_name_is_one_wherever_a_volume_can_be() -> None:
     done = service("volumes: [/a/, /a, {type: volume, target: /b}, /dev/shm, /]")
-    assert spec(done).execution.params["unnamed_volumes"] == ["/a", "/b"]
+    assert spec(done).workload.document()["unnamed_volumes"] == ["/a", "/b"]
     assert list(lost(done)) == [f"services.web.volumes[{row}]" for row in (1, 3, 4)]
 
 
@@ -264,7 +264,7 @@ def test_restart_policies(text: str, recovery: str, most: int | None) -> None:
     [("always", "always"), ("never", "never"), ("if_not_present", "missing"), ("every_12h", "always")],
 )
 def test_when_the_registry_is_asked(compose: str, ours: str) -> None:
-    assert spec(service(f"pull_policy: {compose}")).execution.params["pull_policy"] == ours
+    assert spec(service(f"pull_policy: {compose}")).workload.document()["pull_policy"] == ours
 
 
 def test_a_deploys_restart_policy_and_resources() -> None:
@@ -325,7 +325,7 @@ def test_names_are_mended_and_said() -> None:
 
 
 def aliases(done: Translation, name: str) -> list[str]:
-    return list(spec(done, name).execution.params.get("network_aliases", ()))
+    return list(spec(done, name).workload.document().get("network_aliases", ()))
 
 
 def test_a_service_is_found_by_every_name_that_the_file_gives_it() -> None:
@@ -339,7 +339,7 @@ services:
     )
     assert aliases(done, "db") == ["shop_db_1", "main-db", "other"]
     # Another service may call another database by the same name.
-    assert spec(done, "web").execution.params["links"] == ["db:mysql"]
+    assert spec(done, "web").workload.document()["links"] == ["db:mysql"]
     assert aliases(done, "events-db") == ["events_db"]
     assert set(spec(done, "web").depends_on) == {"db", "events-db"}
 
@@ -357,7 +357,7 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
 """
     )
     assert not done.not_carried
-    params = spec(done).execution.params
+    params = spec(done).workload.document()
     assert {
         name: params[name] for name in params if name not in ("image", "restart_policy", "network_aliases")
     } == {
@@ -372,19 +372,19 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
         "ulimits": {"nofile": {"soft": 1024, "hard": 4096}, "memlock": {"soft": -1, "hard": -1}},
         "extra_hosts": ["there:10.0.0.5", "host.docker.internal:host-gateway"],
     }
-    assert service("init: true").ensemble.allocations["web"].execution.params["init"] is True
+    assert service("init: true").ensemble.allocations["web"].workload.document()["init"] is True
 
 
 def test_selinux_labels_are_the_nodes() -> None:
     done = service('security_opt: ["label=disable", "no-new-privileges:true"]')
-    assert spec(done).execution.params["security_opt"] == ["no-new-privileges:true"]
+    assert spec(done).workload.document()["security_opt"] == ["no-new-privileges:true"]
     assert [problem.message for problem in done.not_carried] == ["SELinux labels: those of the node apply"]
 
 
 def test_no_workload_gets_real_time_priority() -> None:
     done = service("ulimits: {rtprio: 99, nofile: 1024}")
     assert [problem.path for problem in done.not_carried] == ["services.web.ulimits.rtprio"]
-    assert spec(done).execution.params["ulimits"] == {"nofile": {"soft": 1024, "hard": 1024}}
+    assert spec(done).workload.document()["ulimits"] == {"nofile": {"soft": 1024, "hard": 1024}}
 
 
 def test_files_configs_and_secrets_travel_along() -> None:
@@ -403,7 +403,7 @@ secrets: {key: {file: key}}
         files=lambda name: beside.get(name.removeprefix("./")),
         folders=lambda name: ["index.html", "sub/x.css"] if name == "./pages" else [],
     )
-    files = {file["path"]: file["content"] for file in spec(done, "web").execution.params["files"]}
+    files = {file["path"]: file["content"] for file in spec(done, "web").workload.document()["files"]}
     assert files == {
         "/run/secrets/key": "k",
         "/etc/motd": "hi",
@@ -439,7 +439,7 @@ def test_mounted_files_and_folders_travel_in_parts() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
     done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=Packs())
     packed = Packs().packed
-    assert spec(done).execution.params["files"] == [
+    assert spec(done).workload.document()["files"] == [
         {"path": "/run.sh", "bundle": packed("./run"), "read_only": False},
         {"path": "/a/bin", "bundle": packed("./bin"), "read_only": False},
         {"path": "/b/bin", "bundle": packed("./bin")},
@@ -476,9 +476,9 @@ services:
     done = translate(text, environ={"HOME": "/me"}, files={"./app/../Other": "FROM x"}.get, beside=Sources())
     digest = Packs().packed("./app")
     build = {"context": digest, "args": {"A": "1", "HOME": "/me"}, "target": "live", "network": "host"}
-    assert spec(done, "web").execution.params["build"] == build
-    assert spec(done, "worker").execution.params["build"] == build
-    other = spec(done, "other").execution.params
+    assert spec(done, "web").workload.document()["build"] == build
+    assert spec(done, "worker").workload.document()["build"] == build
+    other = spec(done, "other").workload.document()
     assert (other["image"], other["build"]) == ("other", {"context": digest, "dockerfile_inline": "FROM x"})
     allow, ssh, cache = done.not_carried
     assert cache.path == "services.web.build.cache_from"
@@ -508,7 +508,7 @@ def test_without_its_dockerfile_a_service_runs_the_image(
     file = tmp_path / "compose.yaml"
     file.write_text(f"name: shop\nservices: {{web: {{{members}}}}}")
     done = converted([str(file)], tmp_path)
-    params = spec(done, "web").execution.params
+    params = spec(done, "web").workload.document()
     assert (params["image"], params.get("pull_policy") or None, params.get("build")) == (image, policy, None)
     (note,) = done.not_carried
     assert f"the image {image} must be there, because there is {lacking}" in note.message
@@ -546,7 +546,7 @@ def test_further_files_are_merged_over_the_first() -> None:
         "services: {web: {image: a, environment: {A: 1}, ports: ['20001:80']}, db: {image: b}}",
         more=[("more.yml", "services: {web: {image: c, environment: [B=2], command: serve}}")],
     )
-    params = spec(done, "web").execution.params
+    params = spec(done, "web").workload.document()
     assert (params["image"], params["cmd"], params["environment"]) == ("c", ["serve"], ["A=1", "B=2"])
     assert set(done.ensemble.allocations) == {"web", "db"}  # type: ignore[union-attr]
 
@@ -575,7 +575,7 @@ services:
         files=files.get,
         environ={"V": "3"},
     )
-    assert spec(done, "api").execution.params == {
+    assert spec(done, "api").workload.document() == {
         "image": "z:3",
         "cmd": ["serve"],
         "environment": ["A=1", "B=three"],

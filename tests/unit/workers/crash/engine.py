@@ -9,8 +9,9 @@ from typing import Any
 
 from django.utils import timezone
 
-from workers.executors.base import Cause, Execution, ExecutionRequest, ExecutorError, State
+from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.executors.defaults import Defaults
+from workers.executors.order import ExecutionRequest
 
 ALIVE = frozenset({State.STARTING, State.RUNNING})
 

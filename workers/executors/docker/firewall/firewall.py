@@ -11,7 +11,7 @@ from pathlib import Path
 from docker.errors import APIError
 
 from node.firewall.rules.egress import Egress, Proof, Reach
-from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.files import Files, Order
 from workers.executors.docker.firewall.proof import Prover
@@ -19,6 +19,7 @@ from workers.executors.docker.firewall.table import USUAL, Table
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules.container import PASSING, host_network
 from workers.executors.docker.rules.seat import Seat
+from workers.executors.order import ExecutionRequest
 
 # The values of the label `dms.executor` of containers that run a workload's code. That of a build has no label.
 WORKLOADS = (None, "docker", "vm", PASSING)

@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from docker.auth import resolve_repository_name
 
-from deployments.ensemble.members.container import BUILD, FILES
-from deployments.ensemble.members.networks import IN_NETWORKS, OWN
-from deployments.ensemble.members.starting import Hook
-from deployments.ensemble.secrets import LOGIN
+from deployments.ensemble.workload.hooks import PreStartHook
+from deployments.ensemble.workload.model import Workload
 from deployments.image.rules import Ran
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.rules.container import PASSING
-
-# As in Compose, a hook gets neither the user, the entrypoint and the directory of its service, nor its further rights.
-SHARED: Final = ("image", "platform", "pull_policy", LOGIN, FILES, "network_mode", "links", "pids_limit")
+from workers.executors.order import ExecutionRequest
 
 
 def execution_of(execution_id: str, hook: str) -> str:
@@ -24,24 +18,31 @@ def execution_of(execution_id: str, hook: str) -> str:
     return f"{execution_id}-{hook}"
 
 
-def request_for(request: ExecutionRequest, hook: Hook) -> ExecutionRequest:
+def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionRequest:
     """Return the request with the allocation's limits, volumes, networks and variables, but none of its names."""
-    params = {key: request.params[key] for key in SHARED if key in request.params}
-    variables = (*(request.params.get("environment") or ()), *hook.environment)
-    params |= {
-        "cmd": list(hook.cmd),
-        "environment": list({entry.partition("=")[0]: entry for entry in variables}.values()),
-        "user": hook.user,
-        "working_directory": hook.working_directory,
-        "privileged": hook.privileged,
-        "init": False,
-    }
-    if networks := request.params.get(IN_NETWORKS):
-        params[IN_NETWORKS] = [{key: one[key] for key in one if key not in OWN} for one in networks]
+    service = request.workload
+    variables = {entry.partition("=")[0]: entry for entry in (*service.environment, *hook.environment)}
+    # The password must not go to another registry.
+    elsewhere = hook.image and (service.build or _registry(hook.image) != _registry(service.image))
+    # As in Compose, a hook gets neither the user, the entrypoint and the directory of its service, nor its rights.
+    workload = Workload(
+        image=hook.image or service.image,
+        platform=service.platform,
+        pull_policy=service.pull_policy,
+        registry_login=None if elsewhere else service.registry_login,
+        files=service.files,
+        network_mode=service.network_mode,
+        in_networks=tuple(entry.for_another for entry in service.in_networks),
+        links=service.links,
+        pids_limit=service.pids_limit,
+        cmd=hook.cmd,
+        environment=tuple(variables.values()),
+        user=hook.user,
+        working_directory=hook.working_directory,
+        privileged=hook.privileged,
+        init=False,
+    )
     if hook.image:
-        if BUILD in request.params or _registry(hook.image) != _registry(str(params.get("image"))):
-            params.pop(LOGIN, None)  # the password must not go to another registry
-        params["image"] = hook.image
         request = replace(request, image=Ran(), image_id="")
     mounted = {mount.destination for mount in request.mounts}
     return replace(
@@ -49,7 +50,7 @@ def request_for(request: ExecutionRequest, hook: Hook) -> ExecutionRequest:
         execution_id=execution_of(request.execution_id, hook.name),
         allocation_id=execution_of(request.allocation_id, hook.name),
         executor=PASSING,
-        params=params,
+        workload=workload,
         gpus=(),
         ports=(),
         # The launch of the allocation's own container has filled the volumes.

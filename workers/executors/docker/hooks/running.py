@@ -13,12 +13,12 @@ from typing import Final
 from docker.errors import APIError, NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.starting import HOOK_MAX_S, HOOKS, POST_START, PRE_START, Hook, hooks_of
+from deployments.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.secret.rules.masking import Covers
 from node.machine.rules.quantities import show_bytes
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.hijack import hijacked
@@ -28,6 +28,7 @@ from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.streams import frames, pumping
 from workers.executors.docker.terminal import chunks_of
 from workers.executors.docker.usage import written_bytes
+from workers.executors.order import ExecutionRequest
 
 BEGUN: Final = "begun"
 DONE: Final = "done"
@@ -85,13 +86,13 @@ class Hooks:
             raise error from None
 
     def before_start(
-        self, request: ExecutionRequest, launch: Callable[[ExecutionRequest, Hook], None]
+        self, request: ExecutionRequest, launch: Callable[[ExecutionRequest, PreStartHook], None]
     ) -> None:
         """Run each `pre_start` hook in a container of its own, which `launch` starts or adopts."""
         journal, watch = self.journal(request.execution_id), Watch(HOOK_MAX_S, request.cancelled)
-        if not request.params.keys().isdisjoint(HOOKS):
+        if request.workload.pre_start or request.workload.post_start or request.workload.pre_stop:
             journal.open()
-        for hook in hooks_of(request.params, PRE_START):
+        for hook in request.workload.hooks_before_start:
             if journal.noted(hook.name) == DONE:
                 continue
             request.progress(f"runs its {hook}")
@@ -108,7 +109,7 @@ class Hooks:
     def after_start(self, request: ExecutionRequest) -> None:
         """Run the `post_start` hooks inside the container."""
         watch = Watch(HOOK_MAX_S, request.cancelled)
-        for hook in hooks_of(request.params, POST_START):
+        for hook in request.workload.hooks_after_start:
             request.progress(f"runs its {hook}")
             try:
                 self.inside(request.execution_id, [hook], watch, request.covers)

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from deployments.image.rules import BUILT
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks
 from workers.executors.docker.images.logins import NOBODY, operators
 from workers.executors.docker.images.records import NEWS, names_of, repositories_of
+from workers.executors.order import ExecutionRequest
 
 EVERYBODY: Final = "*"
 # The label of every step of a build.

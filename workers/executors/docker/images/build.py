@@ -16,13 +16,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.ensemble.members.container import BUILD
-from deployments.ensemble.members.surroundings import PLATFORM
-from deployments.ensemble.secrets import LOGIN
+from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.ensemble.workload.model import Workload
 from deployments.image.rules import ALWAYS, Ran, image_of, sources_of
-from deployments.secret.rules.registries import registry_of
-from workers.executors.base import BUILDING, Cause, ExecutionRequest, ExecutorError
+from deployments.secret.rules.registries import login_for
+from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.images import records
@@ -33,6 +31,7 @@ from workers.executors.docker.images.checks import look
 from workers.executors.docker.images.steps import Steps
 from workers.executors.docker.images.workbench import Workbench, forget_unused
 from workers.executors.docker.rules.dockerfile import Unbuildable
+from workers.executors.order import ExecutionRequest
 
 WAIT_S: Final = 0.5
 
@@ -56,14 +55,16 @@ class Builder:
     def built(self, request: ExecutionRequest, log: BuildLog) -> tuple[ExecutionRequest, Mapping[str, Any]]:
         """Return the request with its image, and the engine's document of it. ExecutorError says why there is none."""
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
-        name = image_of(request.params, node=request.node_did, **owner)
+        name = image_of(request.workload, node=request.node_did, **owner)
         with self._alone(name, request):
             image = look(self._engine, name) or self._build(request, name, log)
         # The name is the owner's alone, so it stands in for a record that was lost.
         self._private.note(str(image["Id"]), request.owner_did)
         folder = self._private.folder(str(image["Id"]))
         records.used(folder)
-        return replace(request, params={**request.params, "image": name}, image=records.built(folder)), image
+        return replace(
+            request, workload=replace(request.workload, image=name), image=records.built(folder)
+        ), image
 
     @contextmanager
     def _alone(self, name: str, request: ExecutionRequest) -> Iterator[None]:
@@ -80,11 +81,11 @@ class Builder:
             lock.release()
 
     def _build(self, request: ExecutionRequest, name: str, log: BuildLog) -> Mapping[str, Any]:
-        context, build = request.context, request.params[BUILD]
-        if context is None:
+        context, build = request.context, request.workload.build
+        if context is None or build is None:
             raise ExecutorError(Cause.BUILD_FAILED, "this executor gets no folder")
         context.fetch()
-        log.write(f"building {request.params['image']}\n")
+        log.write(f"building {request.workload.image}\n")
         request.progress(BUILDING)
 
         bases: set[str] = set()
@@ -95,13 +96,13 @@ class Builder:
                 bases.update(sources_of(image, found.get("RepoDigests") or ()))
             return str(found["Id"])
 
-        path = str(build.get("dockerfile") or DOCKERFILE)
+        path = build.dockerfile or DOCKERFILE
         began = time.time()
         bench = Workbench(self._engine, self._firewall, self._home, request, context, log)
         files = Files(self._engine, self._home, request, context, bench)
         steps = Steps(bench, files, request, "/".join(self._engine.platform), resolve)
         try:
-            text = build.get("dockerfile_inline") or context.read(path)
+            text = build.dockerfile_inline or context.read(path)
             if text is None:
                 raise Unbuildable(f"the folder has no such file of at most {DOCKERFILE_MAX_BYTES >> 10} KiB")
             image = steps.run(text if isinstance(text, str) else text.decode(errors="replace"))
@@ -140,9 +141,11 @@ class Builder:
 
 def _base(request: ExecutionRequest, image: str, platform: str) -> ExecutionRequest:
     """Return the request for an image on which the build rests. Only one registry gets the login."""
-    params = {"image": image, PLATFORM: platform or request.params.get(PLATFORM) or ""}
-    params["pull_policy"] = ALWAYS if request.params[BUILD].get("pull") else request.params.get("pull_policy")
-    login = request.params.get(LOGIN)
-    if login and registry_of(image) == (login.get("registry") or registry_of(str(request.params["image"]))):
-        params[LOGIN] = login
-    return replace(request, params=params)
+    built = request.workload
+    workload = Workload(
+        image=image,
+        platform=platform or built.platform,
+        pull_policy=ALWAYS if built.build and built.build.pull else built.pull_policy,
+        registry_login=login_for(built, image),
+    )
+    return replace(request, workload=workload)

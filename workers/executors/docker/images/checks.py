@@ -12,10 +12,11 @@ from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.surroundings import PLATFORM, architecture_of
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import architecture_of
 from deployments.image.rules import ALWAYS, BUILT, ID, NEVER
 from node.machine.rules.engines import TAGS
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks, records
 from workers.executors.docker.images.access import EVERYBODY, Denial, Private, denial, is_built
@@ -25,6 +26,7 @@ from workers.executors.docker.images.logins import NOBODY, Login, operators, own
 from workers.executors.docker.images.platforms import EMULATORS, chosen, inspected, misfit, platform_of
 from workers.executors.docker.images.pull import pull
 from workers.executors.docker.images.rules import failure
+from workers.executors.order import ExecutionRequest
 
 
 def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[str, Any]:
@@ -37,9 +39,9 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[s
     * People of this site use the login of the machine's operator (`docker login`). Workloads of other sites bring
       their own, and get images only from public registries and those that the operator has named.
     """
-    image, policy = str(request.params.get("image") or ""), str(request.params.get("pull_policy") or "")
-    found = look(engine, image, chosen(engine, request.params))
-    platform = str(request.params.get(PLATFORM) or "")
+    image, policy = request.workload.image, request.workload.pull_policy
+    found = look(engine, image, chosen(engine, request.workload))
+    platform = request.workload.platform
     denied = denial(engine, found, request, private) if found else None
     if (
         found
@@ -79,8 +81,8 @@ def _is_for(found: Mapping[str, Any], platform: str) -> bool:
 
 def _asked_for(denied: Denial, engine: Engine, request: ExecutionRequest, private: Private) -> dict[str, Any]:
     """Ask the registry whether the owner may use an image that is already here, and return what it delivers."""
-    here = f"image {request.params['image']} is on this machine, but {denied.value}"
-    if request.params.get("pull_policy") == NEVER:
+    here = f"image {request.workload.image} is on this machine, but {denied.value}"
+    if request.workload.pull_policy == NEVER:
         raise ExecutorError(Cause.IMAGE_UNAUTHORIZED, f"{here}, and pull_policy is never")
     try:
         return _pulled(engine, request, private)
@@ -92,7 +94,7 @@ def _asked_for(denied: Denial, engine: Engine, request: ExecutionRequest, privat
 
 def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict[str, Any]:
     """Pull the image with the login that applies to its owner, and record who may use it."""
-    image, login = str(request.params["image"]), _login(request)
+    image, login = request.workload.image, _login(request)
     if request.of_other_site:
         demand_open_registry(image, settings.GUEST_REGISTRIES)
     request.progress("image 0 %")
@@ -109,11 +111,11 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict
             cancelled=request.cancelled,
             too_large=request.too_large,
             login=login,
-            platform=str(request.params.get(PLATFORM) or ""),
+            platform=request.workload.platform,
         )
         ended = time.time()
         request.progress("image 100 %")
-        found = look(engine, image, chosen(engine, request.params))
+        found = look(engine, image, chosen(engine, request.workload))
         if found is None:
             detail = "the image vanished after it was obtained"
             raise ExecutorError(Cause.IMAGE_MISSING, detail, transient=True)
@@ -147,8 +149,8 @@ def _disown(engine: Engine, found: Mapping[str, Any], earlier: Mapping[str, Any]
 
 
 def _login(request: ExecutionRequest) -> Login:
-    repository, _ = parse_repository_tag(str(request.params["image"]))
-    return own(request.params) or (NOBODY if request.for_other_site else operators(repository))
+    repository, _ = parse_repository_tag(request.workload.image)
+    return own(request.workload) or (NOBODY if request.for_other_site else operators(repository))
 
 
 def look(engine: Engine, image: str, platform: str | None = None) -> dict[str, Any] | None:
@@ -160,11 +162,11 @@ def look(engine: Engine, image: str, platform: str | None = None) -> dict[str, A
             return None
 
 
-def digest_now(engine: Engine, params: Mapping[str, Any]) -> str:
+def digest_now(engine: Engine, workload: Workload) -> str:
     """Return the digest that its registry has for the image of an execution of this site. Nothing is pulled."""
     engine.demand(TAGS)
-    image = str(params["image"])
-    login = own(params) or operators(parse_repository_tag(image)[0])
+    image = workload.image
+    login = own(workload) or operators(parse_repository_tag(image)[0])
     return _demand_manifest(engine, image, login, lambda: False, NUMBERS.docker_public_s)
 
 

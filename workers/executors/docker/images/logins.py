@@ -26,6 +26,7 @@ from docker.errors import DockerException
 from docker.utils.config import find_config_file
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.workload.model import Workload
 
 NOT_FOUND: Final = "credentials not found"
 PARTS: Final = ("auths", "credsStore", "credHelpers")
@@ -52,12 +53,12 @@ class Login:
 NOBODY: Final = Login()
 
 
-def own(params: Mapping[str, Any]) -> Login | None:
+def own(workload: Workload) -> Login | None:
     """Return the login that a workload brings along (`registry_login`), or None without one."""
-    given = params.get("registry_login")
-    if not isinstance(given, Mapping) or not given.get("username"):
+    given = workload.registry_login
+    if given is None or not given.username:
         return None
-    return _login({"username": str(given["username"]), "password": str(given.get("password") or "")})
+    return _login({"username": given.username, "password": given.password})
 
 
 def operators(repository: str) -> Login:

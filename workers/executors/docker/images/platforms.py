@@ -10,7 +10,8 @@ from typing import Any, Final
 from docker.errors import NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.surroundings import ARCHITECTURES, PLATFORM, architecture_of
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import ARCHITECTURES, architecture_of
 from deployments.image.rules import OWN
 from workers.executors.docker.engine import Engine
 
@@ -48,15 +49,15 @@ def platforms(engine: Engine) -> list[str] | None:
     return sorted(name for name in {own, *MACHINES} if not misfit({"Os": system, "Architecture": name}, ours))
 
 
-def chosen(engine: Engine, params: Mapping[str, Any]) -> str | None:
+def chosen(engine: Engine, workload: Workload) -> str | None:
     """Return the platform that the engine must be told beside the name of the execution's image, if any.
 
     With the containerd store a name stands for all platforms, and the engine would take that of its machine.
     """
     engine.client()
-    platform = str(params.get(PLATFORM) or "")
+    platform = workload.platform
     architecture = architecture_of(platform)
-    if not architecture or not engine.traits.containerd_store or str(params.get("image")).startswith(OWN):
+    if not architecture or not engine.traits.containerd_store or workload.image.startswith(OWN):
         return None
     return "/".join(["linux", architecture, *platform.removeprefix("linux/").split("/")[1:]])
 

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.image.rules import Ran
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine
+from workers.executors.order import ExecutionRequest
 
 RECORD: Final = "brought"
 BASES: Final = "bases"

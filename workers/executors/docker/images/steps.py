@@ -5,16 +5,13 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import ChainMap
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
-from deployments.ensemble.members.build import DOCKERFILE_MAX_BYTES, secrets_in
-from deployments.ensemble.members.container import BUILD, CONTEXT
-from deployments.ensemble.members.surroundings import HOST, PLATFORM
-from deployments.ensemble.model import NO_NETWORK
-from deployments.ensemble.secrets import MEMBER, build_values
-from workers.executors.base import ExecutionRequest
+from deployments.ensemble.secrets import build_values
+from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES
+from deployments.ensemble.workload.options import HOST, NO_NETWORK
 from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.building.copying import copied, with_folder
 from workers.executors.docker.images.building.files import Files
@@ -25,6 +22,7 @@ from workers.executors.docker.rules.dockerfile import Stage, Step
 from workers.executors.docker.rules.instructions.copies import copy_of
 from workers.executors.docker.rules.instructions.mounts import options_of
 from workers.executors.docker.rules.instructions.words import Expansion, literal
+from workers.executors.order import ExecutionRequest
 
 # Commands get these arguments without an ARG, and the image does not keep them.
 PROXIES: Final = frozenset({"http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"})
@@ -63,10 +61,10 @@ class Steps:
         obtain: Callable[[str, str], str],
     ) -> None:
         self._bench, self._files, self._request, self._obtain = bench, files, request, obtain
-        self._build: Mapping[str, Any] = request.params[BUILD]
-        self._given = {str(name): str(value) for name, value in (self._build.get("args") or {}).items()}
+        self._build = bench.build
+        self._given = self._build.args
         self._known = rules.platform_arguments("BUILD", machine)
-        self._known |= rules.platform_arguments("TARGET", str(request.params.get(PLATFORM) or machine))
+        self._known |= rules.platform_arguments("TARGET", request.workload.platform or machine)
         self._known |= self._given
         self._stages: Sequence[Stage] = ()
         self._results: dict[int, State] = {}
@@ -75,7 +73,7 @@ class Steps:
     def run(self, text: str) -> str:
         """Return the id of the image. Raise Unbuildable or ExecutorError."""
         self._stages = rules.stages_of(text, self._known)
-        needed = rules.needed(self._stages, str(self._build.get("target") or ""))
+        needed = rules.needed(self._stages, self._build.target)
         self._total = sum(1 + len(stage.steps) for stage in needed)
         for stage in needed:
             self._say(stage.opening)
@@ -85,8 +83,9 @@ class Steps:
                 with rules.expanding(step, ChainMap(state.arguments, state.environment)) as expansion:
                     self._do(state, step, expansion)
             if stage is needed[-1]:
-                labels = self._build.get("labels") or {}
-                state.lines += [rules.line_with("LABEL", {str(key): str(labels[key])}) for key in labels]
+                state.lines += [
+                    rules.line_with("LABEL", {key: text}) for key, text in self._build.labels.items()
+                ]
                 state.lines += state.volumes
             state.lines += state.triggers
             self._settled(state)
@@ -179,9 +178,9 @@ class Steps:
         image = self._settled(state)
         # The path of the Dockerfile decides which ignore file counts.
         origin = source or [
-            self._build[CONTEXT],
-            self._build.get("dockerfile"),
-            "dockerfile_inline" in self._build,
+            self._build.context,
+            self._build.dockerfile or None,
+            bool(self._build.dockerfile_inline),
         ]
         with rules.blaming(step):
             state.image = self._bench.remembered(
@@ -190,7 +189,7 @@ class Steps:
 
     def _run(self, state: State, step: Step, expansion: Expansion) -> None:
         options = options_of(step, expansion, state.folder)
-        if options.network == HOST and self._build.get("network") != HOST:
+        if options.network == HOST and self._build.network != HOST:
             raise step.fault(
                 "the build has not the network of the host", "write `network: host` in its `build`"
             )
@@ -201,8 +200,8 @@ class Steps:
             ),
             mounts=[replace(one, stage=self._image_of(state, step, one.stage)) for one in options.mounts],
             script=rules.script_of(step),
-            offline=NO_NETWORK in (options.network, self._build.get("network")),
-            secrets=build_values(self._request.params),
+            offline=NO_NETWORK in (options.network, self._build.network),
+            secrets=build_values(self._request.workload),
             variables={
                 name: value
                 for name, value in self._given.items()
@@ -211,10 +210,10 @@ class Steps:
         )
         # Somebody who may not use a secret of the site must not get what a command has made with it.
         mounted = {one.name for one in command.mounts}
-        secrets = [one.get(MEMBER) for one in secrets_in(self._request.params) if one["id"] in mounted]
+        secrets = [secret.secret or None for secret in self._build.secrets if secret.id in mounted]
         with rules.blaming(step):
-            run = Run(self._bench, self._files, image, command, anew=bool(self._build.get("no_cache")))
-            state.image, known = run.result([self._build.get("extra_hosts"), secrets])
+            run = Run(self._bench, self._files, image, command, anew=self._build.no_cache)
+            state.image, known = run.result([self._build.extra_hosts or None, secrets])
         if known:
             self._bench.write("unchanged since an earlier build\n")
 

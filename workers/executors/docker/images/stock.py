@@ -16,13 +16,14 @@ from docker.errors import APIError, DockerException, NotFound
 
 from capabilities.rules.numbers import NUMBERS
 from node.image.rules import Layer
-from workers.executors.base import LABEL, Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.images import marks, records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REPOSITORY
 from workers.executors.docker.images.checks import ready
 from workers.executors.docker.images.records import Brought, names_of
+from workers.executors.order import ExecutionRequest
 
 # Records that are younger may belong to an image that has just arrived.
 SETTLED_S = 60.0

@@ -7,9 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from deployments.ensemble.members.container import BUILD
 from deployments.image.rules import ALWAYS, NEVER, Ran, sources_of
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.images import records
@@ -19,6 +18,7 @@ from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog
 from workers.executors.docker.images.checks import look, ready
 from workers.executors.docker.images.platforms import chosen
+from workers.executors.order import ExecutionRequest
 
 
 class Images:
@@ -48,9 +48,9 @@ class Images:
 
         `prepared`: the registry has been asked for this attempt, so it is asked again only if the image is gone.
         """
-        if request.params.get(BUILD):
+        if request.workload.build:
             return self._builder.built(request, log)
-        name = str(request.params.get("image"))
+        name = request.workload.image
         if name == self._own and not self._own_checked:
             # This replaces an image that an older release made, or that holds older programs of the machine.
             self._make_own(request)
@@ -58,8 +58,8 @@ class Images:
         if kept := self._kept(request):
             moved = (look(self._engine, name) or {}).get("Id") != kept["Id"]
             request, image = replace(request, image_id=str(kept["Id"]) if moved else ""), kept
-        elif prepared and request.params.get("pull_policy") == ALWAYS:
-            image = self._allowed(replace(request, params={**request.params, "pull_policy": ""}))
+        elif prepared and request.workload.pull_policy == ALWAYS:
+            image = self._allowed(replace(request, workload=replace(request.workload, pull_policy="")))
         else:
             image = self._allowed(request)
         ran = Ran(str(image.get("Id") or ""), sources_of(name, image.get("RepoDigests") or ()))
@@ -67,15 +67,15 @@ class Images:
 
     def _kept(self, request: ExecutionRequest) -> Mapping[str, Any] | None:
         """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
-        platform = chosen(self._engine, request.params)
+        platform = chosen(self._engine, request.workload)
         if request.image.image_id and (found := look(self._engine, request.image.image_id, platform)):
             records.used(self._private.folder(request.image.image_id))
             return found
         for source in request.image.sources:
-            policy = NEVER if request.params.get("pull_policy") == NEVER else ""
+            policy = NEVER if request.workload.pull_policy == NEVER else ""
             try:
                 return self._allowed(
-                    replace(request, params={**request.params, "image": source, "pull_policy": policy})
+                    replace(request, workload=replace(request.workload, image=source, pull_policy=policy))
                 )
             except ExecutorError as error:
                 if error.cause not in (
@@ -89,14 +89,14 @@ class Images:
 
     def obtain(self, request: ExecutionRequest) -> None:
         """Get an image that the engine misses although it was provided."""
-        if str(request.params.get("image") or "").startswith(REPOSITORY):
+        if request.workload.image.startswith(REPOSITORY):
             self._make_own(request)
         else:
             ready(self._engine, request, self._private)
 
     def _allowed(self, request: ExecutionRequest) -> Mapping[str, Any]:
         """Return the engine's document of an image that the owner may use; nothing for the product's own."""
-        name = str(request.params.get("image"))
+        name = request.workload.image
         # Some engines find an image by its digest alone, whatever the name before it is.
         own = name.startswith(REPOSITORY) and "@" not in name
         return {} if own else ready(self._engine, request, self._private)
@@ -107,4 +107,4 @@ class Images:
             return usable
         self._make_own(request)
         with self._engine.errors("looking for the image"):
-            return dict(self._engine.client().inspect_image(request.params["image"]))  # type: ignore[no-untyped-call]
+            return dict(self._engine.client().inspect_image(request.workload.image))  # type: ignore[no-untyped-call]

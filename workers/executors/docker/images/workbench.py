@@ -22,14 +22,13 @@ from docker.errors import APIError, NotFound
 from capabilities.rules.full_disk import engine_root, free_bytes
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.container import BUILD
-from deployments.ensemble.members.surroundings import HOST
-from deployments.ensemble.model import NO_NETWORK
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.formats.archives import END
 from deployments.logs.query import LogQuery
 from deployments.secret.rules.masking import MASK, Covers, stand_ins
 from node.workers.stopping import leave_if_stopping
-from workers.executors.base import BUILDING, Cause, Context, ExecutionRequest, ExecutorError
+from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words
 from workers.executors.docker.firewall.firewall import Firewall
@@ -41,6 +40,7 @@ from workers.executors.docker.images.rules import FULL
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.limits import refused, without
+from workers.executors.order import Context, ExecutionRequest
 
 WRITTEN: Final = ".dms-dockerfile"
 IGNORED: Final = ".dockerignore"
@@ -54,7 +54,6 @@ STEP: Final = re.compile(r"^(?: -)?--> ([0-9a-f]{12,64})$", re.MULTILINE)
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
 PROGRESS_EVERY_S: Final = 0.7
 # Options of a container that the commands of its build have, too.
-ALSO: Final = ("dns", "dns_search", "dns_opt")
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +95,8 @@ class Workbench:
         self._firewall = firewall
         self._home = home
         self._request = request
-        self._build: Mapping[str, Any] = request.params[BUILD]
+        assert request.workload.build is not None
+        self.build = request.workload.build
         self._context = context
         self._log = log
         self._name = provision.container_name(request.node_did, request.execution_id) + provision.BUILDS
@@ -153,7 +153,7 @@ class Workbench:
         """Let the engine carry out instructions that run nothing; return the new image."""
         if not lines:
             return image
-        return self._built([f"FROM {image}", *lines], cached=not self._build.get("no_cache"))
+        return self._built([f"FROM {image}", *lines], cached=not self.build.no_cache)
 
     def with_layer(self, image: str, layer: Layer) -> str:
         """Return the image with the entries of a layer, which keep their owners and modes.
@@ -239,7 +239,7 @@ class Workbench:
         """Return the image that `make` gives, and whether an earlier build of the owner made it of the same `parts`."""
         key = json.dumps([self._request.node_did, self._request.owner_did, *parts])
         place = self._home / KNOWN / hashlib.sha256(key.encode()).hexdigest()
-        if not self._build.get("no_cache") and (before := self._known(place)):
+        if not self.build.no_cache and (before := self._known(place)):
             return before, True
         made = make()
         place.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -264,16 +264,24 @@ class Workbench:
 
     def _network(self) -> str:
         """Return the network of a command. `refuse_unconfined` has checked whether the owner may have the host's."""
-        said = str(self._build.get("network") or "")
+        said = self.build.network
         return said if said in (NO_NETWORK, HOST) else self._firewall.network(self._request)
 
     def _document(self, image: str, command: Sequence[str], network: str) -> dict[str, Any]:
         """Return the engine's document of the container: like that of the allocation, but without what it offers."""
-        params = {key: value for key, value in self._request.params.items() if key in ALSO}
-        params |= {key: self._build[key] for key in ("extra_hosts", "shm_size") if key in self._build}
-        # The engine's init program would leave an empty file in the image, at the place where it is mounted.
-        params |= {"image": image, "init": False, "network_mode": network if network == HOST else ""}
-        bare = replace(self._request, params=params, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
+        service = self._request.workload
+        workload = Workload(
+            image=image,
+            # The engine's init program would leave an empty file in the image, at the place where it is mounted.
+            init=False,
+            network_mode=network if network == HOST else "",
+            dns=service.dns,
+            dns_search=service.dns_search,
+            dns_opt=service.dns_opt,
+            extra_hosts=self.build.extra_hosts,
+            shm_size=self.build.shm_size,
+        )
+        bare = replace(self._request, workload=workload, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
         surroundings = provision.Surroundings(
             network=network,
             bind_address="",

@@ -13,10 +13,10 @@ from typing import Any, Final
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.names import Front, Layout, Naming
 from deployments.allocation.rules.readiness import open_ports
-from deployments.ensemble.members.networks import Attachment, Network, attachments_of
-from deployments.ensemble.model import HOST_NETWORK
+from deployments.ensemble.workload.networks import Attachment, Network
+from deployments.ensemble.workload.options import HOST
 from deployments.rules.ports import PortBinding
-from workers.executors.base import LABEL, ExecutionRequest, ExecutorError
+from workers.executors.base import LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Entry, Page
 from workers.executors.docker.names.fronts import Fronts
@@ -29,6 +29,7 @@ from workers.executors.docker.rules import state
 from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.rules.seat import KEY, Seat, names_in
 from workers.executors.docker.terminal import is_in
+from workers.executors.order import ExecutionRequest
 
 logger = logging.getLogger(__name__)
 SOCKETS: Final = ("tcp", "tcp6", "udp", "udp6")
@@ -63,7 +64,7 @@ class Keeper:
 
     def admit(self, request: ExecutionRequest) -> None:
         """Raise ExecutorError if the execution is certain not to get one of its networks."""
-        networks = (place.network for place in attachments_of(request.params))
+        networks = (place.network for place in request.workload.attachments)
         self._bridges.admit(
             request.network_of or request.deployment_id, networks, guest=request.of_other_site
         )
@@ -71,7 +72,7 @@ class Keeper:
     def seat(self, request: ExecutionRequest) -> Seat:
         """Return the place of an execution in its networks, which are made if need be."""
         naming, deployment_id = None if request.network_of else request.naming, request.deployment_id
-        places = attachments_of(request.params)
+        places = request.workload.attachments
         # Chosen subnets come first, or a network with any subnet could take their addresses.
         for network in dict.fromkeys(place.network for place in request.chosen):
             with suppress(ExecutorError):  # its members hear the reason
@@ -94,10 +95,10 @@ class Keeper:
         deployment_id = request.network_of or request.deployment_id
         if not self._is_spread(deployment_id):
             return seat
-        if request.params.get("dns"):
+        if request.workload.dns:
             return replace(seat, notes=(OWN_SERVERS,))
         bridges = (
-            self._bridges.named(deployment_id, one.network.key) for one in attachments_of(request.params)
+            self._bridges.named(deployment_id, one.network.key) for one in request.workload.attachments
         )
         router = next(filter(None, map(self._seats.router_in, bridges)), "")
         # The machine's own servers answer while the router is away, and when it has gone.
@@ -131,7 +132,7 @@ class Keeper:
         else:
             wish = Seat((*names_in(request), *place.aliases), place.address, network=bridge.name)
             # A router must know beforehand which addresses belong to one container.
-            several = len(attachments_of(request.params)) > 1 and self._is_spread(bridge.deployment_id)
+            several = len(request.workload.attachments) > 1 and self._is_spread(bridge.deployment_id)
             if not place.network.subnet and not several:
                 return wish  # the engine has addresses of its own there
         return self._seats.take(
@@ -253,7 +254,7 @@ class Keeper:
         least_s = min(within_s, NUMBERS.allocation_drain_quiet_s)
         if self.listening(document) == frozenset():
             return
-        if self._tool.lacking(deployment_id) or document["HostConfig"]["NetworkMode"] == HOST_NETWORK:
+        if self._tool.lacking(deployment_id) or document["HostConfig"]["NetworkMode"] == HOST:
             time.sleep(least_s)
             return
         with self._engine.errors("passing its connections on"):

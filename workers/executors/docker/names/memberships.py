@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
-from deployments.ensemble.members.networks import USUAL, Network
+from deployments.ensemble.workload.networks import USUAL, Network
 from deployments.subnet.rules.pool import PREFIX
 from deployments.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
 from workers.executors.base import Cause, ExecutorError, Membership

@@ -17,17 +17,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from deployments.ensemble.members.container import BUNDLE, MODIFIED, URL
-from deployments.ensemble.members.starting import IMAGE_ENTRYPOINT, TTY
-from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
+from deployments.ensemble.workload.files import File
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import NO_NETWORK
+from deployments.ensemble.workload.records import json_of
 from deployments.formats.archives import dated, opened
 from deployments.rules.confinement import violations
-from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
+from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF
 from workers.executors.docker.rules.mounts import mount_document
-from workers.executors.docker.rules.rights import rights, texts
+from workers.executors.docker.rules.rights import rights
 from workers.executors.docker.rules.seat import Seat, bindings, hostname, names_in
+from workers.executors.order import ExecutionRequest
 
 COPIED_BYTES = 1 << 20
 FOLDER = ".dms"
@@ -75,22 +77,16 @@ def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = (
     return buffer.getvalue()
 
 
-def texts_among(files: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Return the files whose content is in the ensemble. The others are mounted, or copied in parts."""
-    return [file for file in files if not (file.get(BUNDLE) or file.get(URL))]
-
-
-def files_archive(files: Sequence[Mapping[str, Any]]) -> bytes:
+def files_archive(files: Iterable[File]) -> bytes:
     """Return a tar archive to unpack at `/`, with the files that the ensemble puts into the container."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for file in texts_among(files):
-            data = file.get("base64")
-            body = base64.b64decode(data) if data else str(file.get("content") or "").encode()
-            entry = tarfile.TarInfo(str(file["path"]).lstrip("/"))
-            entry.mode, entry.size = int(str(file.get("mode") or "644"), 8), len(body)
-            entry.uid, entry.gid = int(file.get("uid") or 0), int(file.get("gid") or 0)
-            dated(entry, str(file.get(MODIFIED) or 0))
+        for file in files:
+            body = base64.b64decode(file.base64) if file.base64 else (file.content or "").encode()
+            entry = tarfile.TarInfo(file.path.lstrip("/"))
+            entry.mode, entry.size = int(file.mode or "644", 8), len(body)
+            entry.uid, entry.gid = file.uid, file.gid
+            dated(entry, file.modified or "0")
             tar.addfile(entry, io.BytesIO(body))
     return buffer.getvalue()
 
@@ -142,13 +138,6 @@ OWN_NETWORK = frozenset(
 # The log driver adds about 30 bytes to each line. With so many files, even short lines keep `log_max_bytes` of text.
 LOG_FILES = 5
 CPU_SHARES, CPU_SHARES_MIN = 1024, 2  # the weight of one core, and the least that the kernel takes
-# Options that the engine takes as they are, and that give no rights.
-OPTIONS = {
-    "shm_size": "ShmSize",
-    "group_add": "GroupAdd",
-    "dns": "Dns",
-    "dns_opt": "DnsOptions",
-}
 RAM_MIN_BYTES = 6 << 20  # the engine refuses less, and takes 0 for "no limit"
 
 
@@ -178,9 +167,9 @@ def labels(request: ExecutionRequest) -> dict[str, str]:
     Programs that watch the engine, such as a reverse proxy, take orders from labels. Workloads of other sites must not
     give them any.
     """
-    theirs = {} if request.of_other_site else dict(request.params.get("labels") or {})
+    theirs = {} if request.of_other_site else request.workload.labels
     return (
-        {name: str(text) for name, text in theirs.items() if not name.startswith(f"{LABEL}.")}
+        {name: text for name, text in theirs.items() if not name.startswith(f"{LABEL}.")}
         | {
             f"{LABEL}.node": request.node_did,
             f"{LABEL}.deployment": request.deployment_id,
@@ -195,7 +184,7 @@ def labels(request: ExecutionRequest) -> dict[str, str]:
 
 def refuse_unconfined(request: ExecutionRequest) -> None:
     """Raise ExecutorError `confinement`, which names every requested option that the node's owner has not enabled."""
-    reasons = violations(request.params, (), request.allowances, path=request.allocation_id)
+    reasons = violations(request.workload.document(), (), request.allowances, path=request.allocation_id)
     if reasons:
         detail = "; ".join(f"{reason.path}: {reason.message} ({reason.hint})" for reason in reasons)
         raise ExecutorError(Cause.CONFINEMENT, detail)
@@ -203,8 +192,7 @@ def refuse_unconfined(request: ExecutionRequest) -> None:
 
 def host_network(request: ExecutionRequest) -> bool:
     """Say whether the execution uses the host's network, which needs an allowance of the node's owner."""
-    asked = str(request.params.get("network_mode") or request.params.get("network") or "")
-    return asked == "host" and "host_namespaces" in request.allowances
+    return request.workload.in_host_network and "host_namespaces" in request.allowances
 
 
 def container(
@@ -219,51 +207,41 @@ def container(
     `entrypoint` is a complete command line that replaces the request's entrypoint and command. `check` is the health
     check of the image, which a label keeps.
     """
-    params = request.params
-    image = request.image_id or str(params.get("image") or "")
+    workload = request.workload
+    image = request.image_id or workload.image
     if not image:
         raise ExecutorError(Cause.START_FAILED, "execution.image is missing; give an image like alpine:3")
     seat = surroundings.seat or Seat(names_in(request))
     document: dict[str, Any] = {
         "Image": image,
         "Hostname": hostname(request, seat),
-        "Env": texts(params, "environment"),
+        "Env": list(workload.environment),
         "Labels": labels(request) | seat.labels | ({HEALTHCHECK: json.dumps(check)} if check else {}),
         "Healthcheck": OFF,
         "ExposedPorts": {f"{port.private}/{port.protocol}": {} for port in request.ports}
-        | {f"{port}/tcp": {} for port in params.get("expose") or ()},
+        | {f"{port}/tcp": {} for port in workload.expose},
         "HostConfig": _host_config(request, surroundings, publishes=seat.publishes),
-    }
+    } | _as_they_are(workload, "")
     if seat.servers:
         document["HostConfig"]["Dns"] = list(seat.servers)
     if entrypoint is not None:
         document |= {"Entrypoint": list(entrypoint), "Cmd": []}
     else:
         # The engine takes the image's entrypoint only if the member is missing.
-        if params.get("entrypoint") or params.get(IMAGE_ENTRYPOINT) is False:
-            document["Entrypoint"] = texts(params, "entrypoint")
-        if params.get("cmd"):
-            document["Cmd"] = texts(params, "cmd")
-    if params.get("working_directory"):
-        document["WorkingDir"] = str(params["working_directory"])
-    if params.get("user"):
-        document["User"] = str(params["user"])
-    if params.get("stop_signal"):
-        document["StopSignal"] = str(params["stop_signal"])
-    if params.get(TTY):
-        document["Tty"] = True
-    if params.get("domainname"):
-        document["Domainname"] = str(params["domainname"])
-    if params.get("stdin_open") or params.get("stdin_once"):
+        if workload.entrypoint or not workload.image_entrypoint:
+            document["Entrypoint"] = list(workload.entrypoint)
+        if workload.cmd:
+            document["Cmd"] = list(workload.cmd)
+    if workload.stdin_open or workload.stdin_once:
         document["OpenStdin"] = True
-        document["StdinOnce"] = bool(params.get("stdin_once"))
+        document["StdinOnce"] = workload.stdin_once
     if not host_network(request):
         endpoint = seat.endpoint
-        if links := texts(params, "links"):
+        if links := workload.links:
             endpoint["Links"] = [link for text in links for link in (text, f"{text}.internal")]
-        if params.get("mac_address"):
+        if workload.mac_address:
             # Engines before API 1.44 read it at the container, later ones at its network.
-            endpoint["MacAddress"] = document["MacAddress"] = str(params["mac_address"])
+            endpoint["MacAddress"] = document["MacAddress"] = workload.mac_address
         document["NetworkingConfig"] = {"EndpointsConfig": {surroundings.network: endpoint}}
     if surroundings.network == NO_NETWORK or surroundings.network.startswith(OF_CONTAINER):
         # The engine refuses these members: names, name servers and ports are those of the other container.
@@ -277,25 +255,25 @@ def container(
 def notes(request: ExecutionRequest, surroundings: Surroundings) -> list[str]:
     """Return a sentence for each option that the container gets otherwise than it asked."""
     found = list(surroundings.seat.notes if surroundings.seat else ())
-    if request.of_other_site and request.params.get("labels"):
+    if request.of_other_site and request.workload.labels:
         found.append("its labels are not set: programs on this machine take orders only from its own people")
-    asked = request.params.get("pids_limit", 0)
+    asked = request.workload.pids_limit
     if asked < 0 or asked > surroundings.pids_max:
         found.append(f"it may have {surroundings.pids_max} processes, which is the node's limit")
     return found
 
 
-def command_line(params: Mapping[str, Any], image: Mapping[str, Any]) -> list[str]:
+def command_line(workload: Workload, image: Mapping[str, Any]) -> list[str]:
     """Return the command line that the engine would run for the request and the image's `Config`.
 
     The request's words replace those of the image. As in the engine, an entrypoint in the request also discards the
     image's command.
     """
-    entrypoint = texts(params, "entrypoint")
-    command = texts(params, "cmd")
+    entrypoint = list(workload.entrypoint)
+    command = list(workload.cmd)
     if not entrypoint:
         command = command or [str(word) for word in image.get("Cmd") or ()]
-        if params.get(IMAGE_ENTRYPOINT, True):
+        if workload.image_entrypoint:
             entrypoint = [str(word) for word in image.get("Entrypoint") or ()]
     return command if entrypoint == [""] else entrypoint + command
 
@@ -309,8 +287,18 @@ def oom_score(reserved: int, most: int, total: int) -> int:
     return 0 if most <= reserved or not total else min(999, max(1, 1000 - 1000 * reserved // total))
 
 
+def _as_they_are(workload: Workload, inside: str) -> dict[str, object]:
+    """Return the options that the engine takes unchanged, in the part of its document that is called `inside`."""
+    places = {name: declared.engine.rpartition(".") for name, declared in Workload.members().items()}
+    return {
+        option: json_of(value)
+        for name, (part, _, option) in places.items()
+        if option and part == inside and (value := getattr(workload, name))
+    }
+
+
 def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publishes: bool) -> dict[str, Any]:
-    params = request.params
+    workload = request.workload
     reserved = max(request.ram_bytes, RAM_MIN_BYTES)
     ram_bytes = max(request.ram_limit_bytes, reserved)
     config: dict[str, Any] = {
@@ -330,28 +318,25 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
             }
             | ({"compress": "false"} if surroundings.log_driver == "local" else {}),
         },
-        "Init": params.get("init", True),
+        "Init": workload.init is not False,
         "NetworkMode": "host" if host_network(request) else surroundings.network,
         "PortBindings": bindings(request.ports if publishes else (), surroundings.bind_address),
         "ExtraHosts": [f"{name}:{address}" for name, address in request.hosts.items()]
-        + [str(entry) for entry in params.get("extra_hosts") or ()],
+        + list(workload.extra_hosts),
         "Mounts": [mount_document(mount, request) for mount in request.mounts],
     }
     if not host_network(request):
-        config["DnsSearch"] = ["internal", *texts(params, "dns_search")]
-    if params.get("read_only"):
-        config["ReadonlyRootfs"] = True
-    if params.get("tmpfs"):
-        config["Tmpfs"] = dict(str(folder).partition(":")[::2] for folder in params["tmpfs"])
-    if params.get("ulimits"):
+        config["DnsSearch"] = ["internal", *workload.dns_search]
+    if workload.tmpfs:
+        config["Tmpfs"] = dict(folder.partition(":")[::2] for folder in workload.tmpfs)
+    if workload.ulimits:
         config["Ulimits"] = [
-            {"Name": name, "Soft": limit["soft"], "Hard": limit["hard"]}
-            for name, limit in params["ulimits"].items()
+            {"Name": name, "Soft": limit.soft, "Hard": limit.hard} for name, limit in workload.ulimits.items()
         ]
-    if params.get("pids_limit", 0) > 0:
-        config["PidsLimit"] = min(params["pids_limit"], surroundings.pids_max)
-    config |= {option: params[key] for key, option in OPTIONS.items() if params.get(key)}
-    allowed = rights(params, request.allowances, default=request.default_rights)
+    if workload.pids_limit > 0:
+        config["PidsLimit"] = min(workload.pids_limit, surroundings.pids_max)
+    config |= _as_they_are(workload, "HostConfig")
+    allowed = rights(workload, request.allowances, default=request.default_rights)
     # A GPU brings devices and groups of its own.
     for option, value in surroundings.host_config.items():
         theirs = allowed.get(option, config.get(option))

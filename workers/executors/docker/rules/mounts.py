@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from workers.executors.base import LABEL, ExecutionRequest, Mount
+from workers.executors.base import LABEL
+from workers.executors.order import ExecutionRequest, Mount
 
 VOLUME: Final = f"{LABEL}.volume"
 SUBPATH: Final = f"{LABEL}.subpath"

@@ -5,64 +5,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from typing import Any, Final
 
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.options import HOST
 from deployments.rights.rules import DROPPED
 from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from node.allowance.rules import DEVICES, covers, for_device
-from workers.executors.base import Cause, ExecutorError
 
 ALL: Final = "ALL"
 NO_NEW: Final = "no-new-privileges"
-NAMESPACES: Final = {
-    "pid": "PidMode",
-    "ipc": "IpcMode",
-    "userns_mode": "UsernsMode",
-    "uts": "UTSMode",
-    "cgroup": "CgroupnsMode",
-}
 
 
-def rights(
-    params: Mapping[str, Any], allowances: Collection[str], *, default: bool = False
-) -> dict[str, Any]:
+def rights(workload: Workload, allowances: Collection[str], *, default: bool = False) -> dict[str, Any]:
     """Return the members of HostConfig about rights. Nothing here goes beyond `allowances`.
 
     The container begins with the tight set, or with Docker's `default` one. `rules.container.refuse_unconfined` has
     already refused a workload that asks for more.
     """
-    found = _capabilities(params, allowances, default) | {
-        "SecurityOpt": _security(params, allowances, default)
+    found = _capabilities(workload, allowances, default) | {
+        "SecurityOpt": _security(workload, allowances, default)
     }
-    if params.get("privileged") and "privileged" in allowances:
+    if workload.privileged and "privileged" in allowances:
         found |= {"Privileged": True} | ({} if default else {"SecurityOpt": [], "CapDrop": []})
-    found |= _devices([text for text in texts(params, "devices") if covers(allowances, for_device(text))])
-    if DEVICES in allowances and (rules := texts(params, "device_cgroup_rules")):
+    found |= _devices([text for text in workload.devices if covers(allowances, for_device(text))])
+    if DEVICES in allowances and (rules := list(workload.device_cgroup_rules)):
         found["DeviceCgroupRules"] = rules
-    if params.get("sysctls") and "security_options" in allowances:
-        found["Sysctls"] = {str(name): str(value) for name, value in params["sysctls"].items()}
-    later = int(params.get("oom_score_adj") or 0)
-    if later > 0 or "security_options" in allowances:
-        found["OomScoreAdj"] = later
-    for key, option in NAMESPACES.items():
-        if params.get(key) == "host" and "host_namespaces" in allowances:
-            found[option] = "host"
+    if workload.sysctls and "security_options" in allowances:
+        found["Sysctls"] = dict(workload.sysctls)
+    if workload.oom_score_adj > 0 or "security_options" in allowances:
+        found["OomScoreAdj"] = workload.oom_score_adj
+    if "host_namespaces" in allowances:
+        namespaces = {
+            "PidMode": workload.pid,
+            "IpcMode": workload.ipc,
+            "UsernsMode": workload.userns_mode,
+            "UTSMode": workload.uts,
+            "CgroupnsMode": workload.cgroup,
+        }
+        found |= {option: HOST for option, asked in namespaces.items() if asked == HOST}
     return found
 
 
-def _capabilities(params: Mapping[str, Any], allowances: Collection[str], default: bool) -> dict[str, Any]:
-    added = [name.upper().removeprefix("CAP_") for name in texts(params, "cap_add")]
+def _capabilities(workload: Workload, allowances: Collection[str], default: bool) -> dict[str, Any]:
+    added = [name.upper().removeprefix("CAP_") for name in workload.cap_add]
     if "kernel_capabilities" not in allowances:
         added = [name for name in added if name in USUAL_CAPABILITIES]
-    dropped = [name.upper().removeprefix("CAP_") for name in texts(params, "cap_drop")]
+    dropped = [name.upper().removeprefix("CAP_") for name in workload.cap_drop]
     # A container that may have all of them gets those in DROPPED, too.
     dropped = list(dict.fromkeys([*(() if default or ALL in added else DROPPED), *dropped]))
     return {"CapDrop": dropped} | ({"CapAdd": added} if added else {})
 
 
-def _security(params: Mapping[str, Any], allowances: Collection[str], default: bool) -> list[str]:
-    asked = texts(params, "security_opt")
+def _security(workload: Workload, allowances: Collection[str], default: bool) -> list[str]:
+    asked = list(workload.security_opt)
     if "security_options" not in allowances:
         asked = [NO_NEW] if SAFE_SECURITY.intersection(asked) else []
     return asked if default or any(text.startswith(NO_NEW) for text in asked) else [NO_NEW, *asked]
@@ -86,13 +83,3 @@ def _device(text: str) -> dict[str, str]:
         "PathInContainer": inside,
         "CgroupPermissions": rest[0] if rest else "rwm",
     }
-
-
-def texts(params: Mapping[str, Any], name: str) -> list[str]:
-    """Return a list of texts among the parameters. ExecutorError for a single text."""
-    value = params.get(name) or []
-    if isinstance(value, Mapping):
-        return [f"{key}={item}" for key, item in value.items()]
-    if isinstance(value, str):
-        raise ExecutorError(Cause.START_FAILED, f"execution.{name} is a single text; give a list of texts")
-    return [str(item) for item in value]

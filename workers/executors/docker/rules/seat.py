@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from deployments.rules.ports import PortBinding
-from workers.executors.base import LABEL, ExecutionRequest
+from workers.executors.base import LABEL
+from workers.executors.order import ExecutionRequest
 
 # The label with the `Naming.key` of a container whose address the node has chosen.
 KEY = f"{LABEL}.names"
@@ -48,7 +49,7 @@ class Seat:
 
 def names_in(request: ExecutionRequest) -> tuple[str, ...]:
     """Return all names by which others may look for an execution."""
-    return (request.dns_name, *map(str, request.params.get("network_aliases") or ()))
+    return (request.dns_name, *map(str, request.workload.network_aliases))
 
 
 def aliases(names: Iterable[str]) -> list[str]:
@@ -59,7 +60,7 @@ def aliases(names: Iterable[str]) -> list[str]:
 
 def hostname(request: ExecutionRequest, seat: Seat) -> str:
     """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
-    name = str(request.params.get("hostname") or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
+    name = str(request.workload.hostname or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
     withheld = name in aliases(names_in(request)) and any(
         name not in aliases(one.names) for one in (seat, *seat.others)
     )

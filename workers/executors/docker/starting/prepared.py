@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from workers.executors.base import ExecutionRequest
+from workers.executors.order import ExecutionRequest
 
 READY = "ready"
 

@@ -19,10 +19,11 @@ from docker.errors import APIError
 
 from deployments.logs.query import LogQuery
 from node.allowance.rules import DEFAULT_RIGHTS
-from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutionRequest
+from workers.executors.base import EXECUTOR, LABEL, NOTES
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import KEPT, PASSING, container_name
+from workers.executors.order import ExecutionRequest
 
 EXECUTION = f"{LABEL}.execution"
 EPOCH = datetime.fromtimestamp(0, UTC)
@@ -45,7 +46,7 @@ class Resumed:
 def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
     """Return a digest of what a container cannot change once it exists."""
     mounts = sorted((str(mount.source), mount.destination, mount.read_only) for mount in request.mounts)
-    given = (request.params, request.ports, request.hosts, request.scripts, request.covers.pairs)
+    given = (request.workload.document(), request.ports, request.hosts, request.scripts, request.covers.pairs)
     if request.default_rights:  # the digests of containers with tight rights stay those of earlier releases
         surroundings += (DEFAULT_RIGHTS,)
     text = json.dumps([given, request.dns_name, mounts, surroundings], sort_keys=True, default=repr)

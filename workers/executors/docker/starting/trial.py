@@ -18,9 +18,8 @@ from docker.errors import APIError, ImageNotFound, NotFound
 from docker.utils import decode_json_header
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import FILES, UNNAMED
-from deployments.ensemble.model import NO_NETWORK
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from deployments.ensemble.workload.options import NO_NETWORK
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
@@ -28,8 +27,8 @@ from workers.executors.docker.gpu import gpu_options_on
 from workers.executors.docker.images.platforms import chosen
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import refused, without
-from workers.executors.docker.rules.rights import texts
 from workers.executors.docker.starting.volumes import passing
+from workers.executors.order import ExecutionRequest
 from workers.executors.rules import PATH, is_below, no_command, places_of
 
 # The engine mounts these into every container.
@@ -53,7 +52,9 @@ def _try(engine: Engine, request: ExecutionRequest, driver: nvidia.Driver) -> No
     try:
         with (
             engine.errors("creating the container", kept=(ImageNotFound,)),
-            passing(engine, _document(engine, request, driver), chosen(engine, request.params)) as container,
+            passing(
+                engine, _document(engine, request, driver), chosen(engine, request.workload)
+            ) as container,
             suppress(APIError),  # what the engine cannot tell about a file is left to the start
         ):
             trial = Trial(engine, request, container)
@@ -96,7 +97,7 @@ class Trial:
     def demand_user(self) -> None:
         """Raise ExecutorError if the image does not know the name of the user, or of one of their groups."""
         user, _, group = str(self._config.get("User") or "").partition(":")
-        groups = [group, *texts(self._request.params, "group_add")]
+        groups = [group, *self._request.workload.group_add]
         for kind, file, asked in (("user", "/etc/passwd", [user]), ("group", "/etc/group", groups)):
             for name in asked:
                 if name not in ("", "root") and not name.isdecimal() and self._lacks(file, name):
@@ -108,12 +109,7 @@ class Trial:
         request, config = self._request, self._config
         line = [*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]
         # The runtime of a device may bring programs, such as nvidia-smi.
-        if (
-            not line
-            or request.gpus
-            or request.params.get("devices")
-            or self._engine.runtimes[:1] == ("nvidia",)
-        ):
+        if not line or request.gpus or request.workload.devices or self._engine.runtimes[:1] == ("nvidia",):
             return
         variables = dict(str(entry).partition("=")[::2] for entry in config.get("Env") or ())
         places = places_of(line[0], variables.get("PATH") or PATH, config.get("WorkingDir") or "/")
@@ -145,13 +141,13 @@ class Trial:
     @cached_property
     def _given(self) -> list[str]:
         """The places at which the real container gets mounts and files, also as the image's links lead."""
-        request, params = self._request, self._request.params
+        request, workload = self._request, self._request.workload
         places = [
             *OF_THE_ENGINE,
             *(self._config.get("Volumes") or ()),
-            *(params.get(UNNAMED) or ()),
+            *workload.unnamed_volumes,
             *(mount.destination for mount in request.mounts),
-            *(file["path"] for file in params.get(FILES) or ()),
+            *(file.path for file in workload.files),
         ]
         plain = [posixpath.join("/", str(place)) for place in places]
         return [*plain, *map(self._resolved, plain)]

@@ -13,8 +13,8 @@ from typing import Any
 from docker.errors import APIError
 
 from capabilities.rules.numbers import NUMBERS
-from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine, words
+from workers.executors.order import ExecutionRequest
 
 STARTING_NANO_CPUS = 1_000_000_000
 PERIOD_US = 100_000
@@ -30,7 +30,7 @@ def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
     An update writes the rules for devices again, without those that a hook or another runtime has added. The container
     would lose its GPU that way. The name of a device may stand for such hooks, too.
     """
-    plain = not request.gpus and not request.params.get("devices")
+    plain = not request.gpus and not request.workload.devices
     return plain and not engine.traits.podman and next(iter(engine.runtimes), "") in RUNC
 
 

@@ -14,30 +14,20 @@ from typing import Any
 
 from docker.errors import NotFound
 
-from deployments.ensemble.members.container import UNNAMED
 from node.workers.stopping import leave_if_stopping
-from workers.executors.base import (
-    BEGINS,
-    EXECUTOR,
-    LABEL,
-    ExecutionRequest,
-    ExecutorError,
-    Inside,
-    Mount,
-    NotRescued,
-    Unnamed,
-)
+from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.platforms import of_container
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
 from workers.executors.docker.rules.mounts import engine_volumes
+from workers.executors.order import BEGINS, ExecutionRequest, Inside, Mount, Unnamed
 from workers.volume.folders import filling, is_reserved
 
 
 def declared(engine: Engine, request: ExecutionRequest, image: Mapping[str, Any]) -> list[str]:
     """Return the paths that the image or the ensemble declares as volumes, and at which nothing else is mounted."""
-    asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.params.get(UNNAMED) or ())]
-    in_memory = [str(folder).partition(":")[0] for folder in request.params.get("tmpfs") or ()]
+    asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.workload.unnamed_volumes)]
+    in_memory = [str(folder).partition(":")[0] for folder in request.workload.tmpfs]
     taken = {_plain(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))}
     return _possible(engine, {_plain(str(path)) for path in asked} - taken)
 

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from workers.executors.base import Cause, Context, ExecutionRequest
+from workers.executors.base import Cause
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.building.caches import Caches
 from workers.executors.docker.images.building.layer import Layer
@@ -17,6 +17,7 @@ from workers.executors.docker.images.building.trees import FolderTree, ImageTree
 from workers.executors.docker.images.workbench import Workbench
 from workers.executors.docker.rules.container import FOLDER, labels
 from workers.executors.docker.starting.volumes import passing
+from workers.executors.order import Context, ExecutionRequest
 
 # A container that never starts has a volume or a cache here.
 PLACE: Final = f"/{FOLDER}"

@@ -19,13 +19,14 @@ from docker.errors import NotFound
 from deployments.formats.archives import BUFFER_BYTES, opened
 from deployments.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
 from deployments.formats.ignore import Patterns
-from workers.executors.base import Cause, Context
+from workers.executors.base import Cause
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.building.layer import new_entry
 from workers.executors.docker.rules.container import GO_FOLDER
 from workers.executors.docker.rules.dockerfile import Unbuildable, place_of
 from workers.executors.docker.rules.instructions.copies import WILDCARD
+from workers.executors.order import Context
 
 LINKS_MAX: Final = 40
 TABLE_MAX_BYTES: Final = 1 << 20

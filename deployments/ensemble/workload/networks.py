@@ -1,4 +1,4 @@
-"""Read `in_networks`: the networks of its deployment that a container is in, with its names and its address in each.
+"""`in_networks`: the networks of its deployment that a container is in, with its names and its address in each.
 
 Each allocation describes its networks in full. So a part of an ensemble needs nothing from the rest, and a change of a
 network replaces exactly its members.
@@ -9,38 +9,23 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any, Final
+from typing import Final, Self
 
 from deployments.ensemble import fragments, limits
-from deployments.ensemble.members.fields import Fields, Shape, fields
-from deployments.ensemble.members.surroundings import matching
-from deployments.ensemble.names import ALIAS
+from deployments.ensemble.members.fields import Fields
+from deployments.ensemble.text.tree import Scalar
+from deployments.ensemble.workload import forms, options
+from deployments.ensemble.workload.forms import Rule
+from deployments.ensemble.workload.records import Record, member
 
 IN_NETWORKS: Final = "in_networks"
 DEFAULT: Final = "default"
 NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,128}")
+_NAME: Final = Rule(NAME, "up to 128 letters, digits, _, - and dots", "is no name of a network")
 PRIVATE: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 PREFIX_MAX: Final = 30  # room for the gateway and one container
-_ENTRY: fragments.Schema = {
-    "name": fragments.text(f"the network; `{DEFAULT}` is that of allocations which name none", NAME.pattern),
-    "internal": {"type": "boolean", "description": "the network has no way out; default: false"},
-    "subnet": fragments.text("its private IPv4 addresses, such as 172.28.0.0/24; default: the node chooses"),
-    "ip_range": fragments.text("the part of the subnet for containers without a fixed address"),
-    "gateway": fragments.text("the machine's address in the subnet; default: the first one"),
-    "aliases": fragments.items(fragments.TEXT, "further names of the container in this network"),
-    "address": fragments.text("the container's fixed address in the subnet"),
-}
-MEMBERS: fragments.Schema = {
-    IN_NETWORKS: fragments.items(
-        fragments.members(_ENTRY, "a network", "name"),
-        f"docker: the networks that it is in; default: only `{DEFAULT}`",
-    )
-}
-_SHAPE = Shape("a network", _ENTRY.keys(), hints={"ipv4_address": "did you mean `address`?"})
-# The members of an entry that are about the container. The others are about the network.
-OWN: Final = frozenset({"aliases", "address"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,60 +64,73 @@ class Attachment:
     address: str = ""
 
 
-def attachments_of(params: Mapping[str, Any]) -> tuple[Attachment, ...]:
-    """Return the networks of an execution. One with a way out comes first, because public ports need that."""
-    found = [
-        Attachment(
-            Network(**{key: value for key, value in entry.items() if key not in OWN}),
-            tuple(entry.get("aliases", ())),
-            entry.get("address", ""),
+@dataclass(frozen=True, kw_only=True)
+class NetworkEntry(Record):
+    """A network and the container's place in it, as an ensemble writes them."""
+
+    WHAT, REQUIRED = "a network", ("name",)
+    HINTS = {"ipv4_address": "did you mean `address`?"}
+
+    name: str = member(
+        forms.text(_NAME, required="such as backend", schema=fragments.text("", NAME.pattern)),
+        f"the network; `{DEFAULT}` is that of allocations which name none",
+    )
+    internal: bool = member(forms.flag(), "the network has no way out; default: false")
+    subnet: str = member(
+        forms.text(), "its private IPv4 addresses, such as 172.28.0.0/24; default: the node chooses"
+    )
+    ip_range: str = member(forms.text(), "the part of the subnet for containers without a fixed address")
+    gateway: str = member(forms.text(), "the machine's address in the subnet; default: the first one")
+    aliases: tuple[str, ...] = member(
+        forms.texts(options.NAME), "further names of the container in this network"
+    )
+    address: str = member(forms.text(), "the container's fixed address in the subnet")
+
+    @property
+    def attachment(self) -> Attachment:
+        """The same, with the network apart."""
+        network = Network(self.name or DEFAULT, self.internal, self.subnet, self.ip_range, self.gateway)
+        return Attachment(network, self.aliases, self.address)
+
+    @property
+    def for_another(self) -> Self:
+        """The entry for a further container, which gets neither the names nor the address."""
+        return replace(self, aliases=(), address="")
+
+    def checked(self, written: Fields) -> Self:
+        """Report wrong addresses, and write the others in their shortest form."""
+        given = {key: getattr(self, key) for key in _ADDRESSES if getattr(self, key)}
+        try:
+            given = checked_addresses(given) if given else given
+        except AddressFault as fault:
+            written.error(fault.key, str(fault), fault.hint)
+            given = {}
+        subnet, ip_range, gateway, address = (given.get(key, "") for key in _ADDRESSES)
+        aliases = tuple(sorted(set(self.aliases)))
+        return replace(
+            self, subnet=subnet, ip_range=ip_range, gateway=gateway, address=address, aliases=aliases
         )
-        for entry in params.get(IN_NETWORKS) or ()
-    ]
-    return tuple(sorted(found, key=lambda one: one.network.internal)) or (Attachment(),)
 
 
-def read_networks(execution: Fields) -> dict[str, Any]:
-    """Return `in_networks` in one form for all ways to write it, if the execution has it."""
-    found: dict[str, dict[str, Any]] = {}
-    rows = execution.rows(IN_NETWORKS, hint="write `- name: NETWORK` for each")
-    if len(rows) > limits.NETWORKS.most:
-        execution.error(IN_NETWORKS, limits.NETWORKS.exceeded, "join some of them")
-        return {}
-    for path, item in rows:
-        if (one := fields(execution.context, _SHAPE, item, path)) is None:
-            continue
-        name = one.text("name", required="such as backend")
-        if name and not NAME.fullmatch(name):
-            one.error(
-                "name", f"{name[:60]!r} is no name of a network", "up to 128 letters, digits, _, - and dots"
-            )
-        elif name in found:
-            one.error("name", f"the network {name} is listed twice", "join the two entries")
-        entry = {
-            "name": name,
-            "internal": one.boolean("internal"),
-            **_addresses(one),
-            "aliases": sorted(set(matching(one, "aliases", ALIAS, "letters, digits, _, - and dots"))),
-        }
-        found[name] = {key: value for key, value in entry.items() if value}
-    if found and (mode := execution.text("network_mode")):
-        execution.error(
-            IN_NETWORKS, f"`network_mode: {mode[:60]}` is in no other network", "leave one of them out"
+_ADDRESSES: Final = ("subnet", "ip_range", "gateway", "address")
+_ENTRIES: Final = forms.at_most(
+    forms.records(NetworkEntry, hint="write `- name: NETWORK` for each", unique="name"),
+    limits.NETWORKS.most,
+    limits.NETWORKS.exceeded,
+    "join some of them",
+)
+
+
+def _read_entries(written: Fields, key: str) -> tuple[NetworkEntry, ...]:
+    entries = sorted(_ENTRIES.read(written, key), key=lambda entry: entry.name)
+    if entries and isinstance(mode := written.find("network_mode"), Scalar):
+        written.error(
+            key, f"`network_mode: {mode.text[:60]}` is in no other network", "leave one of them out"
         )
-    return {IN_NETWORKS: [found[name] for name in sorted(found)]} if found else {}
+    return tuple(entries)
 
 
-def _addresses(one: Fields) -> dict[str, str]:
-    """Return the subnet and the addresses in it; nothing if one of them is wrong."""
-    given = {key: text for key in ("subnet", "ip_range", "gateway", "address") if (text := one.text(key))}
-    if not given:
-        return {}
-    try:
-        return checked_addresses(given)
-    except AddressFault as fault:
-        one.error(fault.key, str(fault), fault.hint)
-        return {}
+ENTRIES: Final = replace(_ENTRIES, read=_read_entries)
 
 
 class AddressFault(ValueError):

@@ -1,0 +1,155 @@
+"""What an executor is given to start an attempt."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from deployments.allocation.rules.names import Naming
+from deployments.ensemble.workload.model import Workload
+from deployments.ensemble.workload.networks import Attachment
+from deployments.formats.entries import Entry
+from deployments.image.rules import Ran
+from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
+from deployments.rules.ports import PortBinding
+from deployments.secret.rules.masking import Covers
+from node.firewall.rules.egress import Egress
+
+if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
+    pass
+
+
+@dataclass(frozen=True, slots=True)
+class Mount:
+    """A folder for the execution. `workers.volume.folders` has already confined the host path `source`."""
+
+    source: Path
+    destination: str
+    read_only: bool = False
+    # A new volume: it begins with what the image has at `destination`, as with Docker's own volumes.
+    new: bool = False
+    nocopy: bool = False  # it begins empty all the same
+    # The folder inside `source` that appears. A workload may have made it a link, so the executor has to confine it.
+    subpath: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Inside:
+    """An execution before its start: its user (uid, gid), and the content of a file in it, None if there is none."""
+
+    user: tuple[int, int]
+    read: Callable[[str], Iterator[bytes] | None]
+
+
+# Returns a volume of the node for each path that an image or an ensemble declares as one.
+Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
+# Yields a tar archive to unpack at `/`.
+Archive = Callable[[Inside], Iterator[bytes]]
+BEGINS = "/.dms/volume"
+
+
+class Context(Protocol):
+    """The uploaded folder from which an image is built."""
+
+    def fetch(self) -> None:
+        """Bring the folder to this node. ExecutorError when it cannot be had."""
+
+    def read(self, path: str) -> bytes | None:
+        """Return the content of a small file in it; None if there is no such file."""
+
+    def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
+        """Yield a tar archive of the files in `own`, and of the `wanted` files and folders with all that is in them."""
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield the files, folders and links that a build may use, each folder before its content."""
+
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of one of these files."""
+
+    def drop(self) -> None:
+        """Delete what this node has fetched and no longer needs."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkOrder:
+    """What the site asks of a node for one attempt. It is plain data, and is made anew for each attempt."""
+
+    execution_id: str
+    allocation_id: str
+    deployment_id: str
+    # Another deployment of the same owner, whose network it joins.
+    network_of: str = ""
+    attempt: int
+    node_did: str
+    # For a job of another site, the site's DID with the key of its person: see `node.volume.people.keeper`.
+    owner_did: str
+    type: str
+    # The executor that lists and watches the execution: two of them use the same engine.
+    executor: str = "docker"
+    # Not in texts about the request: they may contain secrets.
+    workload: Workload = field(repr=False)
+    cpu_centicores: int
+    ram_bytes: int
+    disk_bytes: int
+    # The most that it may use, if that is more than it reserves.
+    cpu_limit_centicores: int = 0
+    ram_limit_bytes: int = 0
+    disk_limit_bytes: int = 0
+    gpus: tuple[Mapping[str, Any], ...] = ()
+    ports: tuple[PortBinding, ...] = ()
+    mounts: tuple[Mount, ...] = ()
+    # With `keep_container`: the container of the attempt before may serve.
+    resumes: bool = True
+    # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
+    image: Ran = Ran()
+    dns_name: str = ""
+    # Without it, the execution has all its names at once, and any address.
+    naming: Naming | None = None
+    # The subnets and fixed addresses that its ensemble has chosen on this node, also for other allocations.
+    chosen: tuple[Attachment, ...] = ()
+    # How far its deployment gets from this node.
+    egress: Egress = Egress()
+    hosts: Mapping[str, str] = field(default_factory=dict)
+    scripts: tuple[tuple[str, bytes], ...] = ()
+    work_dir: Path
+    allowances: frozenset[str] = frozenset()
+    # A container gets Docker's default rights, and not the tight set.
+    default_rights: bool = False
+    # A workload of another site must not use the registry logins of this machine's operator.
+    for_other_site: bool = False
+    # Another site has sent the workload.
+    of_other_site: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExecutionRequest(WorkOrder):
+    """A work order with what its node adds: files, the values of secrets, and the calls by which a start reports."""
+
+    unnamed: Unnamed = lambda paths: ()
+    # Files to put into the execution before it starts, by their place in it.
+    copies: tuple[tuple[str, Archive], ...] = ()
+    # The first files of new volumes, by their folders. Each archive puts them at `BEGINS`.
+    beginnings: tuple[tuple[Path, Archive], ...] = ()
+    # Each brings the files of a volume up to date before it starts, given its user (uid, gid).
+    merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
+    # The folder from which its image is built.
+    context: Context | None = None
+    ran: Callable[[Ran], None] = lambda image: None
+    # The id under which the engine finds that image, if the name does not lead to it.
+    image_id: str = ""
+    # Raises ExecutorError unless the node has proved the firewall that this egress needs.
+    demand_proof: Callable[[], None] = lambda: None
+    # Texts that no stored log of the execution may contain.
+    covers: Covers = field(default=Covers(), repr=False)
+    # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
+    too_large: Callable[[int], str] = lambda bytes_: ""
+    progress: Callable[[str], None] = lambda text: None
+    # This and `progress` raise `node.workers.stopping.Interrupted` when the start is left to another worker.
+    cancelled: Callable[[], bool] = lambda: False
+
+    @classmethod
+    def of(cls, order: WorkOrder) -> ExecutionRequest:
+        """Return the request to which nothing is added yet."""
+        return cls(**vars(order))
