@@ -217,6 +217,12 @@ class Workload(Record):
     pids_limit: int = _of_0_2(
         forms.number(options.NO_LIMIT), "docker: number of processes", as_in_compose=True
     )
+    cpuset: str = option(
+        forms.text(options.CORES),
+        "docker: the only cores on which it runs, such as 0-3,6",
+        since="0.4.0",
+        engine="HostConfig.CpusetCpus",
+    )
     oom_score_adj: int = _of_0_2(
         forms.number(-1000, 1000),
         "docker: above 0, it ends sooner when memory is short; below 0 the node's owner must allow",

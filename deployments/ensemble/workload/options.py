@@ -90,6 +90,7 @@ MAC: Final = Rule(r"(?:[0-9A-Fa-f]{2}[:-]){5}[0-9A-Fa-f]{2}", "such as 02:42:ac:
 PLATFORM: Final = Rule(
     rf"(?:linux/)?(?:{_ARCHITECTURES})(?:/v[0-9]{{1,2}})?|linux", "such as linux/amd64 or linux/arm64"
 )
+CORES: Final = Rule(r"[0-9]{1,4}(?:[-,][0-9]{1,4}){0,255}", "such as 0-3,6", "is no list of cores")
 SIGNAL: Final = Rule(r"(?:SIG)?[A-Z][A-Z0-9+]{1,12}|[0-9]{1,2}", "such as SIGINT", "is no signal")
 IN_MEMORY: Final = Rule(
     r"/[^:,\x00]{0,1000}(?::[a-z]+(?:=[A-Za-z0-9%]+)?(?:,[a-z]+(?:=[A-Za-z0-9%]+)?)*)?",

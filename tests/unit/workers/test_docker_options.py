@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from deployments.bids.rules.request import Requested
 from deployments.ensemble import parse
 from deployments.rights.rules import DROPPED
 from deployments.rules.confinement import violations
+from deployments.translate import translate
 from node.allowance.rules import ALLOWANCES
 from tests.unit.workers.test_docker_spec import AROUND, request
 from workers.executors.docker.rules import container, state
@@ -213,3 +215,10 @@ def test_the_check_of_an_image(config: dict[str, Any], expected: dict[str, Any] 
     assert document["Healthcheck"] == {"Test": ["NONE"]}
     marks = {"State": {"Status": "running"}, "Config": {"Labels": document["Labels"]}}
     assert state.execution(marks).image_check == found
+
+
+def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
+    ensemble = translate("services: {web: {image: app, cpuset: '0-1'}}").ensemble
+    asked = request(workload=ensemble.allocations["web"].workload)
+    assert container.container(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
+    assert "cpuset" in Requested.of(ensemble).later_features

@@ -28,7 +28,7 @@ def test_a_case_of_the_judge_is_read_as_compose_reads_it(case: str, tmp_path: Pa
         ("stop_grace_period: 60s", "stop_grace_period: 1m0s", Verdict.SAME),
         ("user: a", "user: b", Verdict.SILENT),
         ("command: [a, b]", "command: [b, a]", Verdict.SILENT),
-        ("user: a", "user: a, cpuset: '0'", Verdict.SILENT),
+        ("user: a", "user: a, mem_swappiness: 1", Verdict.SILENT),
         ("environment: {A: 022}", "environment: {A: '18'}", Verdict.ANNOUNCED),
         ("usr: a", "user: a", Verdict.REFUSED),
     ],
