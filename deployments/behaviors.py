@@ -29,6 +29,7 @@ from deployments.open.selectors import publications, publications_of
 from deployments.queue.services.queue import standing
 from deployments.remote.services.parts import parts_ask_end
 from deployments.rules import states
+from deployments.rules.sharing import Level
 from deployments.selectors import (
     allocation_of,
     allocation_view,
@@ -46,6 +47,7 @@ from deployments.version.hours import rest_end
 from deployments.version.selectors import ensemble_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.phrases import Either
 
 SORTABLE = ("created_at", "updated_at", "completed_at", "name", "status")
 LOG_TEXT_BYTES = 262_144
@@ -57,6 +59,7 @@ LOG_TEXT_BYTES = 262_144
     response=messages.NewDeploymentResponse,
     changes=True,
     max_ahead_s=NUMBERS.deployment_deadline_max_s,
+    audit="deploy [{Name:deployment}|something]",
 )
 def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messages.NewDeploymentResponse:
     """Deploy an ensemble.
@@ -160,6 +163,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
     "/dms/node/deployment/status",
     request=messages.DeploymentStatusRequest,
     response=messages.DeploymentStatusResponse,
+    share=Level.SEE,
 )
 def deployment_status(
     call: Call, request: messages.DeploymentStatusRequest
@@ -204,6 +208,7 @@ def _queue(deployment: Deployment) -> messages.QueuePlace | None:
     "/dms/node/deployment/manifest",
     request=messages.DeploymentRequest,
     response=messages.DeploymentManifestResponse,
+    share=Level.SEE,
 )
 def deployment_manifest(
     call: Call, request: messages.DeploymentRequest
@@ -238,6 +243,7 @@ def _log_text(allocation: Allocation, query: LogQuery, notices: list[str] | None
     "/dms/node/deployment/logs",
     request=messages.DeploymentLogsRequest,
     response=messages.DeploymentLogsResponse,
+    share=Level.SEE,
 )
 def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> messages.DeploymentLogsResponse:
     """Return lines of an allocation's log.
@@ -266,6 +272,7 @@ def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> mess
     "/dms/node/deployment/info",
     request=messages.DeploymentInfoRequest,
     response=messages.DeploymentInfoResponse,
+    share=Level.SEE,
 )
 def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> messages.DeploymentInfoResponse:
     """Return the status, manifest, allocations and timeline of a deployment."""
@@ -314,6 +321,8 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
     request=messages.DeploymentRequest,
     response=messages.DeploymentShutdownResponse,
     changes=True,
+    audit="stop {ID:deployment}",
+    share=Level.MANAGE,
 )
 def deployment_shutdown(
     call: Call, request: messages.DeploymentRequest
@@ -348,6 +357,8 @@ def deployment_shutdown(
     request=messages.DeploymentStartRequest,
     response=messages.DeploymentStartResponse,
     changes=True,
+    audit="start {ID:deployment} again",
+    share=Level.MANAGE,
 )
 def deployment_started(
     call: Call, request: messages.DeploymentStartRequest
@@ -399,6 +410,9 @@ class DeploymentTeamResponse(Message):
     request=DeploymentTeamRequest,
     response=DeploymentTeamResponse,
     changes=True,
+    audit=Either(
+        "Team", "", "share {ID:deployment} with {Team:team}", "stop sharing {ID:deployment} with a team"
+    ),
 )
 def deployment_team(call: Call, request: DeploymentTeamRequest) -> DeploymentTeamResponse:
     """Share a deployment with a team, or stop sharing it.

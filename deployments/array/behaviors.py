@@ -33,7 +33,13 @@ from node.machine.rules.instances import public_id
 PATH = "/dms/node/deployment/array"
 
 
-@behavior(f"{PATH}/new", request=messages.NewArrayRequest, response=messages.ArrayResponse, changes=True)
+@behavior(
+    f"{PATH}/new",
+    request=messages.NewArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="run an array[ called {Name}]",
+)
 def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayResponse:
     """Run an ensemble of tasks once for each index, or for each line.
 
@@ -72,14 +78,26 @@ def _demand_deployer(call: Call) -> None:
         raise Refusal("not_authorized", detail, status=403, hint="each task is a deployment", capability=NEW)
 
 
-@behavior(f"{PATH}/cancel", request=messages.ArrayRequest, response=messages.ArrayResponse, changes=True)
+@behavior(
+    f"{PATH}/cancel",
+    request=messages.ArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="cancel the array {ID}",
+)
 def array_cancelled(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
     """Cancel the tasks of an array that wait, and stop those that run. Logs and results stay."""
     array = array_get(call.invoker, request.id, to=call.path)
     return messages.ArrayResponse(array=_view(array_cancel(array, by=call.invoker)))
 
 
-@behavior(f"{PATH}/retry", request=messages.RetryRequest, response=messages.RetryResponse, changes=True)
+@behavior(
+    f"{PATH}/retry",
+    request=messages.RetryRequest,
+    response=messages.RetryResponse,
+    changes=True,
+    audit="run the failed tasks of the array {ID} again",
+)
 def array_retried(call: Call, request: messages.RetryRequest) -> messages.RetryResponse:
     """Run the failed and cancelled tasks of an array again."""
     _demand_deployer(call)
@@ -92,7 +110,13 @@ def array_retried(call: Call, request: messages.RetryRequest) -> messages.RetryR
     return messages.RetryResponse(array=_view(array), again=again)
 
 
-@behavior(f"{PATH}/delete", request=messages.ArrayRequest, response=messages.ArrayResponse, changes=True)
+@behavior(
+    f"{PATH}/delete",
+    request=messages.ArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="delete the array {ID}",
+)
 def array_deleted(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
     """Delete an ended array with the logs and results of its tasks."""
     array = array_get(call.invoker, request.id, to=call.path)

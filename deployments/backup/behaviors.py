@@ -31,7 +31,13 @@ RESTORE: Final = "/dms/node/volume/restore"
 FILES: Final = f"{RESTORE}/files"
 
 
-@behavior(SAVE, request=VolumeInfoRequest, response=messages.VolumeBackupState, changes=True)
+@behavior(
+    SAVE,
+    request=VolumeInfoRequest,
+    response=messages.VolumeBackupState,
+    changes=True,
+    audit="back up the volume {Name:volume}",
+)
 def volume_backup(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
     """Begin a backup of a volume into the site's repository."""
     volume = _own(call, request)
@@ -44,6 +50,7 @@ def volume_backup(call: Call, request: VolumeInfoRequest) -> messages.VolumeBack
     request=messages.DeploymentBackupRequest,
     response=messages.VolumeBackupStates,
     changes=True,
+    audit="back up the volumes of {Deployment:deployment}",
 )
 def deployment_backup(call: Call, request: messages.DeploymentBackupRequest) -> messages.VolumeBackupStates:
     """Begin a backup of the volumes to which a deployment writes, except those that are left out."""
@@ -54,7 +61,13 @@ def deployment_backup(call: Call, request: messages.DeploymentBackupRequest) -> 
     return messages.VolumeBackupStates(volumes=[state_of(row) for row in volumes])
 
 
-@behavior(CHOOSE, request=messages.VolumeLeaveOutRequest, response=messages.VolumeBackupState, changes=True)
+@behavior(
+    CHOOSE,
+    request=messages.VolumeLeaveOutRequest,
+    response=messages.VolumeBackupState,
+    changes=True,
+    audit="choose whether the site's backups have the volume {Name:volume}",
+)
 def volume_backup_choose(call: Call, request: messages.VolumeLeaveOutRequest) -> messages.VolumeBackupState:
     """Leave a volume out of the site's backups, or take it in again."""
     volume = _own(call, request)
@@ -108,7 +121,13 @@ def backup_files(call: Call, request: messages.BackupFilesRequest) -> messages.B
     return messages.BackupFilesResponse(files=files, total=len(entries))
 
 
-@behavior(RESTORE, request=messages.VolumeRestoreRequest, response=CopyItem, changes=True)
+@behavior(
+    RESTORE,
+    request=messages.VolumeRestoreRequest,
+    response=CopyItem,
+    changes=True,
+    audit="restore [{File} from ]backup {Backup} of a volume[ as {As}][ on {To}]",
+)
 def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyItem:
     """Begin to restore a volume, or one file, from a backup. It goes on as a copy, and arrives whole or not at all."""
     if request.new_path and not request.path:

@@ -27,6 +27,7 @@ from deployments.messages import DeploymentRequest
 from deployments.models import Deployment
 from deployments.rules import states
 from deployments.rules.names import name_of
+from deployments.rules.sharing import Level
 from deployments.secret.services import demand_secrets
 from deployments.selectors import deployment_get
 from deployments.version.selectors import ensemble_in
@@ -40,6 +41,8 @@ from node.actors.registry import Call, behavior
     response=messages.UpdateResponse,
     changes=True,
     max_ahead_s=NUMBERS.deployment_deadline_max_s,
+    audit="change {EnsembleID:deployment}",
+    share=Level.MANAGE,  # `deployments/change/rights.py` limits what the version may use
 )
 def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.UpdateResponse:
     """Change a deployment to its next version. Only what differs is replaced.
@@ -56,6 +59,8 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
     request=messages.RollbackRequest,
     response=messages.UpdateResponse,
     changes=True,
+    audit="roll {ID:deployment} back[ to version {To}]",
+    share=Level.MANAGE,
 )
 def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messages.UpdateResponse:
     """Make an earlier version the next one. What was written to volumes stays as it is."""
@@ -67,7 +72,12 @@ def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messag
 
 
 @behavior(
-    f"{selectors.UPDATE}/scale", request=messages.ScaleRequest, response=messages.UpdateResponse, changes=True
+    f"{selectors.UPDATE}/scale",
+    request=messages.ScaleRequest,
+    response=messages.UpdateResponse,
+    changes=True,
+    audit="scale {ID:deployment}",
+    share=Level.MANAGE,
 )
 def deployment_scale(call: Call, request: messages.ScaleRequest) -> messages.UpdateResponse:
     """Give services other numbers of copies, as the next version. The copies that stay keep running."""
@@ -123,7 +133,10 @@ def applied(
 
 
 @behavior(
-    f"{selectors.UPDATE}/plan", request=messages.ChangePlanRequest, response=messages.ChangePlanResponse
+    f"{selectors.UPDATE}/plan",
+    request=messages.ChangePlanRequest,
+    response=messages.ChangePlanResponse,
+    share=Level.MANAGE,
 )
 def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> messages.ChangePlanResponse:
     """Say what a version would change, where there would be a gap, whether it fits, and what it would cost."""
@@ -195,7 +208,12 @@ def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:
 
 
 @behavior(
-    f"{selectors.UPDATE}/promote", request=DeploymentRequest, response=messages.UpdateResponse, changes=True
+    f"{selectors.UPDATE}/promote",
+    request=DeploymentRequest,
+    response=messages.UpdateResponse,
+    changes=True,
+    audit="promote the update of {ID:deployment}",
+    share=Level.MANAGE,
 )
 def deployment_promote(call: Call, request: DeploymentRequest) -> messages.UpdateResponse:
     """Let an update go on beyond its canaries."""
@@ -206,7 +224,12 @@ def deployment_promote(call: Call, request: DeploymentRequest) -> messages.Updat
 
 
 @behavior(
-    f"{selectors.UPDATE}/cancel", request=DeploymentRequest, response=messages.UpdateResponse, changes=True
+    f"{selectors.UPDATE}/cancel",
+    request=DeploymentRequest,
+    response=messages.UpdateResponse,
+    changes=True,
+    audit="cancel the update of {ID:deployment}",
+    share=Level.MANAGE,
 )
 def deployment_cancel(call: Call, request: DeploymentRequest) -> messages.UpdateResponse:
     """Cancel the update that is under way. The deployment goes back to the version before it, and keeps running."""
@@ -217,7 +240,10 @@ def deployment_cancel(call: Call, request: DeploymentRequest) -> messages.Update
 
 
 @behavior(
-    "/dms/node/deployment/info/history", request=messages.HistoryRequest, response=messages.HistoryResponse
+    "/dms/node/deployment/info/history",
+    request=messages.HistoryRequest,
+    response=messages.HistoryResponse,
+    share=Level.SEE,
 )
 def deployment_history(call: Call, request: messages.HistoryRequest) -> messages.HistoryResponse:
     """List the versions of a deployment: who applied each one and when, its note, and what has become of it."""
@@ -235,6 +261,7 @@ def deployment_history(call: Call, request: messages.HistoryRequest) -> messages
     "/dms/node/deployment/info/difference",
     request=messages.DifferenceRequest,
     response=messages.DifferenceResponse,
+    share=Level.SEE,
 )
 def deployment_difference(call: Call, request: messages.DifferenceRequest) -> messages.DifferenceResponse:
     """Return the difference between two versions of a deployment."""

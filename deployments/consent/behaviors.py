@@ -12,6 +12,7 @@ from deployments.consent.services import own_machines_set, site_accept
 from deployments.models import OwnMachinesRule
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.actors.rules.phrases import Either
 from node.peers.selectors.names import SiteNames
 
 CONSENT = "/dms/node/deployment/consent"
@@ -52,14 +53,33 @@ def consent_get(call: Call, request: Empty) -> ConsentResponse:
     return _choices(call.invoker)
 
 
-@behavior(f"{CONSENT}/accept", request=AcceptSiteRequest, response=ConsentResponse, changes=True)
+@behavior(
+    f"{CONSENT}/accept",
+    request=AcceptSiteRequest,
+    response=ConsentResponse,
+    changes=True,
+    audit=Either(
+        "Accept", True, "accept the site {Site} for their work", "take back the acceptance of the site {Site}"
+    ),
+)
 def consent_accept(call: Call, request: AcceptSiteRequest) -> ConsentResponse:
     """Accept a site for the work that you start from pages. Its owner can read the files and secrets of that work."""
     site_accept(call.invoker, request.site, accepted=request.accept)
     return _choices(call.invoker)
 
 
-@behavior(f"{CONSENT}/own", request=OwnMachinesRequest, response=ConsentResponse, changes=True)
+@behavior(
+    f"{CONSENT}/own",
+    request=OwnMachinesRequest,
+    response=ConsentResponse,
+    changes=True,
+    audit=Either(
+        "Only",
+        True,
+        "choose own machines only[ for {Team:team}]",
+        "allow other owners' machines[ for {Team:team}]",
+    ),
+)
 def consent_own(call: Call, request: OwnMachinesRequest) -> ConsentResponse:
     """Keep your work, or a team's, on the machines of this site. What runs elsewhere already keeps running."""
     team = team_get(call.invoker, request.team) if request.team else None

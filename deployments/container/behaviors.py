@@ -17,13 +17,18 @@ from deployments.container.selectors import external_item, external_rows, find, 
 from deployments.engine.wishes import allocation_stop_ask
 from deployments.given import read_given
 from deployments.messages import DeploymentRequest
+from deployments.rules.sharing import Level
 from deployments.selectors import demand_on
 from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
 
 
 @behavior(
-    "/dms/node/container/start", request=ContainerStartRequest, response=ContainerStartResponse, changes=True
+    "/dms/node/container/start",
+    request=ContainerStartRequest,
+    response=ContainerStartResponse,
+    changes=True,
+    audit="start the container [{Name:deployment}|{Image}]",
 )
 def container_start(call: Call, request: ContainerStartRequest) -> ContainerStartResponse:
     """Run one container: submit a deployment of one allocation, which is placed and started in the background."""
@@ -60,7 +65,12 @@ def container_start(call: Call, request: ContainerStartRequest) -> ContainerStar
 
 
 @behavior(
-    "/dms/node/container/stop", request=ContainerStopRequest, response=ContainerStopResponse, changes=True
+    "/dms/node/container/stop",
+    request=ContainerStopRequest,
+    response=ContainerStopResponse,
+    changes=True,
+    audit="stop the container {ExecutionID}",
+    share=Level.MANAGE,
 )
 def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopResponse:
     """Stop a container that this node started. The request for an external container is refused."""

@@ -13,6 +13,7 @@ from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
 from deployments.rules.browsing import CHANGING
+from deployments.rules.sharing import Level
 from deployments.selectors import allocation_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -40,7 +41,14 @@ class ExecResponse(Message):
     executor: str = Field(alias="Executor")
 
 
-@behavior(EXEC, request=ExecRequest, response=ExecResponse, changes=True)
+@behavior(
+    EXEC,
+    request=ExecRequest,
+    response=ExecResponse,
+    changes=True,
+    audit="open a terminal in [{AllocationName:service} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
     allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)

@@ -9,6 +9,7 @@ from pydantic import Field
 from deployments.graph.selectors import ensemble_graph, round_trips_to
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, visible_to
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -38,7 +39,7 @@ class GraphResponse(Message):
     )
 
 
-@behavior("/dms/node/graph", request=GraphRequest, response=GraphResponse)
+@behavior("/dms/node/graph", request=GraphRequest, response=GraphResponse, share=Level.SEE)
 def node_graph(call: Call, request: GraphRequest) -> GraphResponse:
     """Return sites, nodes and ensemble nodes as one graph, with the latency and bandwidth measured between them."""
     peers = list(peers_visible_to(call.invoker).only("did", "name", "rtt_ms"))

@@ -11,6 +11,7 @@ from deployments.hook.selectors import HOOK, addresses_of, held_by, void_of
 from deployments.hook.services import hook_remove, hook_set
 from deployments.messages import DeploymentRequest
 from deployments.models import Deployment, Hook, HookCall
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -74,19 +75,40 @@ class HookAddress(HookInfo):
     site: str = Field(alias="Site", description="The address before the path; empty if the site has none.")
 
 
-@behavior(f"{HOOK}/new", request=HookSetRequest, response=HookAddress, changes=True)
+@behavior(
+    f"{HOOK}/new",
+    request=HookSetRequest,
+    response=HookAddress,
+    changes=True,
+    audit="create a hook for {ID:deployment}",
+    share=Level.MANAGE,
+)
 def deployment_hook_new(call: Call, request: HookSetRequest) -> HookAddress:
     """Create a secret address that applies a deployment again, with the caller's rights."""
     return _set(call, request, renew=False)
 
 
-@behavior(f"{HOOK}/renew", request=HookSetRequest, response=HookAddress, changes=True)
+@behavior(
+    f"{HOOK}/renew",
+    request=HookSetRequest,
+    response=HookAddress,
+    changes=True,
+    audit="renew the hook of {ID:deployment}",
+    share=Level.MANAGE,
+)
 def deployment_hook_renew(call: Call, request: HookSetRequest) -> HookAddress:
     """Give the hook of a deployment a new address, which acts with the caller's rights. The old one ends."""
     return _set(call, request, renew=True)
 
 
-@behavior(f"{HOOK}/remove", request=DeploymentRequest, response=HookInfo, changes=True)
+@behavior(
+    f"{HOOK}/remove",
+    request=DeploymentRequest,
+    response=HookInfo,
+    changes=True,
+    audit="remove the hook of {ID:deployment}",
+    share=Level.MANAGE,
+)
 def deployment_hook_remove(call: Call, request: DeploymentRequest) -> HookInfo:
     """Remove the hook of a deployment, and its calls."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -94,7 +116,7 @@ def deployment_hook_remove(call: Call, request: DeploymentRequest) -> HookInfo:
     return hook_info(deployment, call.now)
 
 
-@behavior(f"{HOOK}/info", request=DeploymentRequest, response=HookInfo)
+@behavior(f"{HOOK}/info", request=DeploymentRequest, response=HookInfo, share=Level.MANAGE)
 def deployment_hook_info(call: Call, request: DeploymentRequest) -> HookInfo:
     """Show the hook of a deployment with its latest calls."""
     return hook_info(deployment_get(call.invoker, request.id, to=call.path), call.now)

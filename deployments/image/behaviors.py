@@ -18,6 +18,7 @@ from deployments.image.messages import (
     ImagePullResponse,
 )
 from deployments.image.selectors import demand_on_image, images_visible_to, users_of
+from deployments.rules.sharing import Level
 from deployments.rules.users import Users
 from node.actors.registry import Call, behavior
 from node.image.rules import asked_for
@@ -52,7 +53,13 @@ def image_list(call: Call, request: ImageListRequest) -> ImageListResponse:
     )
 
 
-@behavior("/dms/node/image/pull", request=ImagePullRequest, response=ImagePullResponse, changes=True)
+@behavior(
+    "/dms/node/image/pull",
+    request=ImagePullRequest,
+    response=ImagePullResponse,
+    changes=True,
+    audit="pull the image {Name}",
+)
 def image_pull(call: Call, request: ImagePullRequest) -> ImagePullResponse:
     """Pull an image on a node in advance, so that deployments start at once. The node pulls it in the background."""
     name = request.name.strip()
@@ -69,7 +76,14 @@ def image_pull(call: Call, request: ImagePullRequest) -> ImagePullResponse:
     return ImagePullResponse(ok=True, name=row.wanted, node=node.name)
 
 
-@behavior("/dms/node/image/delete", request=ImageDeleteRequest, response=ImageDeleteResponse, changes=True)
+@behavior(
+    "/dms/node/image/delete",
+    request=ImageDeleteRequest,
+    response=ImageDeleteResponse,
+    changes=True,
+    audit="delete the image {Name}",
+    share=Level.MANAGE,
+)
 def image_delete(call: Call, request: ImageDeleteRequest) -> ImageDeleteResponse:
     """Delete an image that the site has pulled, or cancel its pull. The request is refused while something uses it."""
     rows = images_visible_to(call.invoker)

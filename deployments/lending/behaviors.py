@@ -7,6 +7,7 @@ from deployments.lending.selectors import lending_of
 from deployments.lending.services import lending_pause
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
+from node.actors.rules.phrases import Either
 
 STATUS = "/dms/node/onboarding/lending/status"
 PAUSE = "/dms/node/onboarding/lending/pause"
@@ -18,7 +19,13 @@ def lending_status(call: Call, request: Empty) -> LendingResponse:
     return lending_of(call.invoker)
 
 
-@behavior(PAUSE, request=LendingPauseRequest, response=LendingResponse, changes=True)
+@behavior(
+    PAUSE,
+    request=LendingPauseRequest,
+    response=LendingResponse,
+    changes=True,
+    audit=Either("Pause", True, "pause lending", "resume lending"),
+)
 def lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
     """Take no new work from other sites, or take it again. What runs goes on, and own people are not affected."""
     lending_pause(call.invoker, paused=request.pause)

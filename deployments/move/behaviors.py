@@ -11,6 +11,7 @@ from deployments import gate
 from deployments.consent.rules import Machines
 from deployments.messages import AGREED_SAYS, DeploymentRequest
 from deployments.move.services import Route, deployment_move, route_of
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.volume.places import shown
 from node.actors.registry import Call, behavior
@@ -80,6 +81,7 @@ class MoveState(Message):
     response=MoveResponse,
     changes=True,
     max_ahead_s=NUMBERS.deployment_deadline_max_s,
+    audit="move {ID:deployment}[ to {To}]",
 )
 def deployment_moved(call: Call, request: MoveRequest) -> MoveResponse:
     """Move a running deployment with its volumes to another node or site."""
@@ -109,7 +111,7 @@ def _nodes(route: Route) -> list[MovedNode]:
     ]
 
 
-@behavior("/dms/node/deployment/info/move", request=DeploymentRequest, response=MoveState)
+@behavior("/dms/node/deployment/info/move", request=DeploymentRequest, response=MoveState, share=Level.SEE)
 def deployment_move_state(call: Call, request: DeploymentRequest) -> MoveState:
     """Tell how far the last move of a deployment is."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)

@@ -9,6 +9,7 @@ from deployments.nodes.services.drain import node_drain, node_work
 from deployments.nodes.services.removal import node_give_up
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
+from node.actors.rules.phrases import Either
 from node.machine.services.drain import undrain
 from node.models import Node
 
@@ -52,7 +53,18 @@ class DrainResponse(Message):
     deployments: int = Field(0, alias="Deployments", description="Number of their deployments.")
 
 
-@behavior("/dms/node/drain", request=DrainRequest, response=DrainResponse, changes=True)
+@behavior(
+    "/dms/node/drain",
+    request=DrainRequest,
+    response=DrainResponse,
+    changes=True,
+    audit=Either(
+        "Drain",
+        True,
+        "drain [{Node:node}|the node][: {Reason}]",
+        "let [{Node:node}|the node] take work again",
+    ),
+)
 def drain(call: Call, request: DrainRequest) -> DrainResponse:
     """Stop a node from accepting new work, or let it accept work again."""
     if request.stop and (request.move or request.notice_s is not None):
@@ -99,7 +111,13 @@ class WorkerEndResponse(Message):
     allocations: int = Field(alias="Allocations")
 
 
-@behavior("/dms/node/workers/end", request=WorkerEndRequest, response=WorkerEndResponse, changes=True)
+@behavior(
+    "/dms/node/workers/end",
+    request=WorkerEndRequest,
+    response=WorkerEndResponse,
+    changes=True,
+    audit="remove {Node:node} from the site",
+)
 def workers_end(call: Call, request: WorkerEndRequest) -> WorkerEndResponse:
     """Remove a worker node that is away and will not come back."""
     return WorkerEndResponse(node=call.node.name, allocations=node_give_up(call, force=request.force))

@@ -19,6 +19,7 @@ from deployments.open.selectors import access_at
 from deployments.open.services import OPEN, Ticket, not_running
 from deployments.open.visits import address_of
 from deployments.rules.events import EventKind
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.services.timeline import record
 from node.actors.registry import Call, behavior
@@ -62,7 +63,14 @@ class OpenResponse(Message):
     )
 
 
-@behavior(OPEN, request=OpenRequest, response=OpenResponse, changes=True)
+@behavior(
+    OPEN,
+    request=OpenRequest,
+    response=OpenResponse,
+    changes=True,
+    audit="connect to [{AllocationName:service} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
 def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     """Connect to a TCP port of a running allocation. The response contains a ticket for WebSockets that carry bytes."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
@@ -125,7 +133,14 @@ class PublishResponse(Message):
     domain: str = Field("", alias="Domain")
 
 
-@behavior(PUBLISH, request=PublishRequest, response=PublishResponse, changes=True)
+@behavior(
+    PUBLISH,
+    request=PublishRequest,
+    response=PublishResponse,
+    changes=True,
+    audit="choose who may open [port {Port} of ]{EnsembleID:deployment}",
+    share=Level.MANAGE,
+)
 def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
     """Choose who may open a port in a browser, and give it a domain. Only operators set domains."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)

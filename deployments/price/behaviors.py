@@ -53,7 +53,13 @@ def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
     )
 
 
-@behavior("/dms/node/deployment/price/limit", request=PriceLimitRequest, response=PriceResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/price/limit",
+    request=PriceLimitRequest,
+    response=PriceResponse,
+    changes=True,
+    audit="choose above which price to be asked",
+)
 def deployment_price_limit(call: Call, request: PriceLimitRequest) -> PriceResponse:
     """Set the amount for an hour above which you want to be asked before a deployment starts."""
     limit = limit_set(call.invoker, request.limit)

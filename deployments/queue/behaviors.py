@@ -87,7 +87,13 @@ def queue_list(call: Call, request: Empty) -> QueueListResponse:
     return QueueListResponse(waiting=waiting, groups=groups)
 
 
-@behavior("/dms/node/queue/share", request=WeightRequest, response=QueueGroupLine, changes=True)
+@behavior(
+    "/dms/node/queue/share",
+    request=WeightRequest,
+    response=QueueGroupLine,
+    changes=True,
+    audit="set how much {Name} may use before others go first",
+)
 def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
     """Set how much a team or a person may use compared with others, before these go first in the queue."""
     group = _group(call.invoker, request.name)

@@ -92,7 +92,13 @@ def quota_get(call: Call, request: QuotaRequest) -> QuotaResponse:
     return _answer(account, limits, own, used_by([account])[account.pk])
 
 
-@behavior("/dms/node/quota/set", request=QuotaSetRequest, response=QuotaResponse, changes=True)
+@behavior(
+    "/dms/node/quota/set",
+    request=QuotaSetRequest,
+    response=QuotaResponse,
+    changes=True,
+    audit="change the limits of [{Identity:person}|everybody]",
+)
 def quota_change(call: Call, request: QuotaSetRequest) -> QuotaResponse:
     """Limit how much one account, or everybody, may use at the same time."""
     values, reasons = read_limits(request.model_dump())

@@ -55,7 +55,13 @@ class RunResponse(Message):
     ensemble_id: str = Field(alias="EnsembleID")
 
 
-@behavior("/dms/node/deployment/run", request=RunRequest, response=RunResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/run",
+    request=RunRequest,
+    response=RunResponse,
+    changes=True,
+    audit="run a command as {Service}[ of {ID:deployment}]",
+)
 def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     """Run a command with the image, variables, secrets, volumes and network of a service, on its node.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from deployments.models import Schedule
+from deployments.rules.sharing import Level
 from deployments.schedule import messages, services
 from deployments.schedule.draft import draft_of
 from deployments.schedule.entries import ALL_RUNS, entries_of, run_entry
@@ -19,6 +20,7 @@ INFO = "/dms/node/deployment/info/schedule"
     request=messages.ScheduleSetRequest,
     response=messages.ScheduleSetResponse,
     changes=True,
+    audit="set a schedule[ called {Name}]",
 )
 def schedule_set(call: Call, request: messages.ScheduleSetRequest) -> messages.ScheduleSetResponse:
     """Deploy an ensemble at certain times. Each run has your rights, quota and price limit of that moment."""
@@ -39,20 +41,32 @@ def schedule_set(call: Call, request: messages.ScheduleSetRequest) -> messages.S
     request=messages.ScheduleChangeRequest,
     response=messages.ScheduleEntry,
     changes=True,
+    audit="change the times of the schedule {ID}",
 )
 def schedule_change(call: Call, request: messages.ScheduleChangeRequest) -> messages.ScheduleEntry:
     """Give a schedule other times, or another rule for a run that is late or meets the last one."""
     return _entry(call, services.schedule_change(_get(call, request), request, call.now))
 
 
-@behavior(f"{SCHEDULE}/run", request=messages.ScheduleRequest, response=messages.RunEntry, changes=True)
+@behavior(
+    f"{SCHEDULE}/run",
+    request=messages.ScheduleRequest,
+    response=messages.RunEntry,
+    changes=True,
+    audit="run the schedule {ID} now",
+)
 def schedule_run(call: Call, request: messages.ScheduleRequest) -> messages.RunEntry:
     """Run a schedule now, as its owner. The answer is the run, which may also wait or have been refused."""
     return run_entry(services.schedule_run(_get(call, request), call.invoker, call.now))
 
 
 @behavior(
-    f"{SCHEDULE}/pause", request=messages.ScheduleRequest, response=messages.ScheduleEntry, changes=True
+    f"{SCHEDULE}/pause",
+    request=messages.ScheduleRequest,
+    response=messages.ScheduleEntry,
+    changes=True,
+    audit="pause the schedule {ID}",
+    share=Level.MANAGE,  # its hours
 )
 def schedule_pause(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleEntry:
     """Pause a schedule, or the hours of a service. What runs keeps running."""
@@ -60,7 +74,12 @@ def schedule_pause(call: Call, request: messages.ScheduleRequest) -> messages.Sc
 
 
 @behavior(
-    f"{SCHEDULE}/resume", request=messages.ScheduleRequest, response=messages.ScheduleEntry, changes=True
+    f"{SCHEDULE}/resume",
+    request=messages.ScheduleRequest,
+    response=messages.ScheduleEntry,
+    changes=True,
+    audit="resume the schedule {ID}",
+    share=Level.MANAGE,
 )
 def schedule_resume(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleEntry:
     """Let a paused schedule go on with its next time."""
@@ -72,6 +91,7 @@ def schedule_resume(call: Call, request: messages.ScheduleRequest) -> messages.S
     request=messages.ScheduleRequest,
     response=messages.ScheduleDeleteResponse,
     changes=True,
+    audit="delete the schedule {ID}",
 )
 def schedule_delete(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleDeleteResponse:
     """Delete a schedule with its ended runs and their logs. Volumes stay."""
@@ -89,7 +109,12 @@ def schedule_list(call: Call, request: messages.ScheduleListRequest) -> messages
     return messages.ScheduleListResponse(schedules=entries_of(page, call.now), total=rows.count())
 
 
-@behavior(INFO, request=messages.ScheduleRequest, response=messages.ScheduleEntry)
+@behavior(
+    INFO,
+    request=messages.ScheduleRequest,
+    response=messages.ScheduleEntry,
+    share=Level.SEE,  # its hours
+)
 def schedule_info(call: Call, request: messages.ScheduleRequest) -> messages.ScheduleEntry:
     """Return a schedule with all its runs that are kept."""
     return entries_of([_get(call, request)], call.now, runs=ALL_RUNS)[0]

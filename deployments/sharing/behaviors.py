@@ -11,6 +11,7 @@ from deployments.sharing.selectors import parties
 from deployments.sharing.services import leave, share
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.phrases import Either
 
 
 class ShareRequest(Message):
@@ -45,7 +46,19 @@ class ShareResponse(Message):
     shared: list[PartyEntry] = Field(alias="Shared")
 
 
-@behavior("/dms/node/deployment/share", request=ShareRequest, response=ShareResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/share",
+    request=ShareRequest,
+    response=ShareResponse,
+    changes=True,
+    audit=Either(
+        "With",
+        "",
+        Either("Level", "", "share {ID:deployment} with {With}", "stop sharing {ID:deployment} with {With}"),
+        "look up with whom {ID:deployment} is shared",
+    ),
+    share=Level.MANAGE,  # only to read the list: the owner changes it
+)
 def deployment_share(call: Call, request: ShareRequest) -> ShareResponse:
     """Share a deployment with a person or a team, or end that, and return with whom it is shared."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -70,7 +83,13 @@ class LeaveResponse(Message):
     name: str = Field(alias="Name", description="As OWNER/NAME.")
 
 
-@behavior("/dms/node/deployment/share/leave", request=LeaveRequest, response=LeaveResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/share/leave",
+    request=LeaveRequest,
+    response=LeaveResponse,
+    changes=True,
+    audit="leave the shared {ID:deployment}",
+)
 def deployment_leave(call: Call, request: LeaveRequest) -> LeaveResponse:
     """Give up what somebody shares with the caller, at any level. The deployment itself does not change."""
     deployment = deployment_get(call.invoker, request.id)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.subnet.clients.behaviors import ClientsRequest
 from deployments.subnet.clients.rules import NETWORK
@@ -9,7 +10,7 @@ from deployments.subnet.overview import NetworkOverview, overview_of
 from node.actors.registry import Call, behavior
 
 
-@behavior(NETWORK, request=ClientsRequest, response=NetworkOverview)
+@behavior(NETWORK, request=ClientsRequest, response=NetworkOverview, share=Level.SEE)
 def deployment_network(call: Call, request: ClientsRequest) -> NetworkOverview:
     """Describe the private network of a deployment: its names, its machines, and the ways between them."""
     return overview_of(deployment_get(call.invoker, request.id, to=call.path))

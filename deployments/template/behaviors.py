@@ -52,13 +52,25 @@ def template_list(call: Call, request: Empty) -> TemplateListResponse:
     return TemplateListResponse(sources=[_answer(one) for one in sources(settings.DMS_HOME.path(OWN))])
 
 
-@behavior("/dms/node/template/add", request=TemplateAddRequest, response=TemplateSource, changes=True)
+@behavior(
+    "/dms/node/template/add",
+    request=TemplateAddRequest,
+    response=TemplateSource,
+    changes=True,
+    audit="add the templates of {Address}",
+)
 def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
     """Offer the templates of a Git repository on the page "New deployment", or bring them up to date."""
     return _answer(source_add(settings.DMS_HOME.path(OWN), request.address, call.invoker))
 
 
-@behavior("/dms/node/template/remove", request=TemplateRemoveRequest, response=TemplateSource, changes=True)
+@behavior(
+    "/dms/node/template/remove",
+    request=TemplateRemoveRequest,
+    response=TemplateSource,
+    changes=True,
+    audit="remove the templates {Name}",
+)
 def template_remove(call: Call, request: TemplateRemoveRequest) -> TemplateSource:
     """Remove the templates of a repository from the site. Deployments stay."""
     return _answer(source_remove(settings.DMS_HOME.path(OWN), request.name))

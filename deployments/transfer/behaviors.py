@@ -22,7 +22,13 @@ from node.actors.registry import Call, behavior
 from node.peers.services.remote_nodes import machine_named
 
 
-@behavior("/dms/node/volume/copy", request=VolumeCopyRequest, response=CopyItem, changes=True)
+@behavior(
+    "/dms/node/volume/copy",
+    request=VolumeCopyRequest,
+    response=CopyItem,
+    changes=True,
+    audit="copy the volume {Name:volume}[ to {To}][ as {As}]",
+)
 def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
     """Begin to copy a volume to a node of any site. The copy becomes a volume once nothing writes to its source."""
     row = volume_meant(call, request)
@@ -46,7 +52,13 @@ def copy_list(call: Call, request: CopyListRequest) -> CopyListResponse:
     return CopyListResponse(copies=[copy_item(row) for row in page], total=rows.count())
 
 
-@behavior("/dms/node/volume/copy/cancel", request=CopyCancelRequest, response=CopyItem, changes=True)
+@behavior(
+    "/dms/node/volume/copy/cancel",
+    request=CopyCancelRequest,
+    response=CopyItem,
+    changes=True,
+    audit="cancel copy {ID} of a volume",
+)
 def copy_cancel(call: Call, request: CopyCancelRequest) -> CopyItem:
     """End the copying of a volume, and delete what has arrived. The volume, and one that it would replace, stay."""
     row = transfers_visible_to(call.invoker).filter(pk=request.id).first()

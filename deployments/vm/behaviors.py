@@ -15,6 +15,7 @@ from deployments.ensemble.model import AllocationType
 from deployments.given import read_given
 from deployments.image.services import VM, image_add, image_delete
 from deployments.models import VmImage
+from deployments.rules.sharing import Level
 from deployments.submit import deployment_submit
 from deployments.vm.messages import (
     VmImageAddRequest,
@@ -37,7 +38,13 @@ from node.selectors import host_node
 from node.wake import node_queue, wake
 
 
-@behavior("/dms/node/vm/start/custom", request=VmStartRequest, response=VmStartResponse, changes=True)
+@behavior(
+    "/dms/node/vm/start/custom",
+    request=VmStartRequest,
+    response=VmStartResponse,
+    changes=True,
+    audit="start a virtual machine",
+)
 def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
     """Run one virtual machine: submit a deployment of one allocation, which is placed and started in the background."""
     asked = request.execution
@@ -58,7 +65,14 @@ def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
     return VmStartResponse(ensemble_id=deployment.pk, allocation_id=allocation_id(deployment.pk, name))
 
 
-@behavior("/dms/node/vm/stop", request=VmStopRequest, response=VmStopResponse, changes=True)
+@behavior(
+    "/dms/node/vm/stop",
+    request=VmStopRequest,
+    response=VmStopResponse,
+    changes=True,
+    audit="stop the virtual machine {ExecutionID}",
+    share=Level.MANAGE,
+)
 def vm_stop(call: Call, request: VmStopRequest) -> VmStopResponse:
     """Press the power button of a virtual machine, and cut its power if it does not end in time."""
     container_stop(call, ContainerStopRequest(execution_id=request.execution_id, execution_type=VM))
@@ -71,7 +85,13 @@ def vm_list(call: Call, request: VmListRequest) -> VmListResponse:
     return VmListResponse(vms=[own_item(row) for row in own_rows(call, VM)])
 
 
-@behavior("/dms/node/vm/image/add", request=VmImageAddRequest, response=VmImageItem, changes=True)
+@behavior(
+    "/dms/node/vm/image/add",
+    request=VmImageAddRequest,
+    response=VmImageItem,
+    changes=True,
+    audit="add the disk image {Name}",
+)
 def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
     """Keep a disk image under a name of the caller. All ensembles on this site can use it."""
     if bool(request.url) == bool(request.bundle) or bool(request.url) != bool(request.checksum):
@@ -95,7 +115,11 @@ def vm_image_list(call: Call, request: VmImageListRequest) -> VmImageListRespons
 
 
 @behavior(
-    "/dms/node/vm/image/delete", request=VmImageDeleteRequest, response=VmImageDeleteResponse, changes=True
+    "/dms/node/vm/image/delete",
+    request=VmImageDeleteRequest,
+    response=VmImageDeleteResponse,
+    changes=True,
+    audit="delete the disk image {Name}",
 )
 def vm_image_delete(call: Call, request: VmImageDeleteRequest) -> VmImageDeleteResponse:
     """Delete a disk image that the caller has added. Virtual machines that use it stay."""

@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import sees_all
 from deployments.outside import Command
 from deployments.rules.browsing import path_checked
+from deployments.rules.sharing import Level
 from deployments.rules.users import Users
 from deployments.volume import removal
 from deployments.volume.messages import (
@@ -83,7 +84,14 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
     )
 
 
-@behavior("/dms/node/volume/delete", request=VolumeDeleteRequest, response=VolumeDeleteResponse, changes=True)
+@behavior(
+    "/dms/node/volume/delete",
+    request=VolumeDeleteRequest,
+    response=VolumeDeleteResponse,
+    changes=True,
+    audit="delete the volume {Name:volume}",
+    share=Level.MANAGE,
+)
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
     row = volume_meant(call, request)
@@ -92,7 +100,14 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
     return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
 
 
-@behavior(FILES, request=VolumeFilesRequest, response=VolumeFilesResponse, changes=True)
+@behavior(
+    FILES,
+    request=VolumeFilesRequest,
+    response=VolumeFilesResponse,
+    changes=True,
+    audit="work on the files of the volume {Name:volume}",
+    share=Level.USE,
+)
 def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume. The response contains a ticket for a WebSocket that carries them."""
     row = volume_meant(call, request)
@@ -103,7 +118,13 @@ def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse
     return files_ticket(call, row, command, "/ws/exec/")
 
 
-@behavior("/dms/node/volume/assign", request=VolumeAssignRequest, response=VolumeItem, changes=True)
+@behavior(
+    "/dms/node/volume/assign",
+    request=VolumeAssignRequest,
+    response=VolumeItem,
+    changes=True,
+    audit="give the volume {Name:volume} to {To}",
+)
 def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
     """Say whose volume on another site one is that several people used, or whose owner is unknown.
 

@@ -16,6 +16,7 @@ from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.actors.rules.phrases import Either
 from node.cap.ways import ways_left
 
 
@@ -46,13 +47,25 @@ def role_list(call: Call, request: Empty) -> messages.RoleListResponse:
     return messages.RoleListResponse(roles=[_role(role) for role in roles.roles()])
 
 
-@behavior("/dms/role/set", request=messages.RoleSetRequest, response=messages.RoleEntry, changes=True)
+@behavior(
+    "/dms/role/set",
+    request=messages.RoleSetRequest,
+    response=messages.RoleEntry,
+    changes=True,
+    audit="set what the role {Name} allows",
+)
 def role_set(call: Call, request: messages.RoleSetRequest) -> messages.RoleEntry:
     """Create a role, or change one. A change applies to its holders at once."""
     return _role(roles.role_set(request.name, request.capabilities, request.title, by=call.invoker))
 
 
-@behavior("/dms/role/remove", request=messages.RoleNameRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/role/remove",
+    request=messages.RoleNameRequest,
+    response=Empty,
+    changes=True,
+    audit="remove the role {Name}",
+)
 def role_remove(call: Call, request: messages.RoleNameRequest) -> Empty:
     """Remove a role that nobody has."""
     roles.role_remove(request.name, by=call.invoker)
@@ -67,14 +80,24 @@ def user_list(call: Call, request: Empty) -> messages.UserListResponse:
     )
 
 
-@behavior("/dms/user/add", request=messages.UserAddRequest, response=messages.AccountEntry, changes=True)
+@behavior(
+    "/dms/user/add",
+    request=messages.UserAddRequest,
+    response=messages.AccountEntry,
+    changes=True,
+    audit="create the account {Name:person}",
+)
 def user_add(call: Call, request: messages.UserAddRequest) -> messages.AccountEntry:
     """Create an account with a role. The person logs in with a login link."""
     return _account(services.user_create(request.name, role=request.role, by=call.invoker))
 
 
 @behavior(
-    "/dms/user/role", request=messages.UserRoleRequest, response=messages.UserRoleResponse, changes=True
+    "/dms/user/role",
+    request=messages.UserRoleRequest,
+    response=messages.UserRoleResponse,
+    changes=True,
+    audit="make {Name:person} {Role}",
 )
 def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRoleResponse:
     """Give an account another role, which applies at once. Without a role, return the present one."""
@@ -88,20 +111,36 @@ def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRol
 
 
 @behavior(
-    "/dms/user/machine", request=messages.UserMachineRequest, response=messages.AccountEntry, changes=True
+    "/dms/user/machine",
+    request=messages.UserMachineRequest,
+    response=messages.AccountEntry,
+    changes=True,
+    audit="choose the machines' user of {Name:person}",
 )
 def user_machine(call: Call, request: messages.UserMachineRequest) -> messages.AccountEntry:
     """Say as which user of the machines the containers of a person write to folders of a machine."""
     return _account(services.user_machine_set(services.user_get(request.name), request.machine_user.strip()))
 
 
-@behavior("/dms/user/disable", request=messages.UserNameRequest, response=messages.AccountEntry, changes=True)
+@behavior(
+    "/dms/user/disable",
+    request=messages.UserNameRequest,
+    response=messages.AccountEntry,
+    changes=True,
+    audit="disable {Name:person}",
+)
 def user_disable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Disable an account at once: its logins, sockets and tokens end. What it owns stays."""
     return _account(services.user_switch(services.user_get(request.name), active=False, by=call.invoker))
 
 
-@behavior("/dms/user/enable", request=messages.UserNameRequest, response=messages.AccountEntry, changes=True)
+@behavior(
+    "/dms/user/enable",
+    request=messages.UserNameRequest,
+    response=messages.AccountEntry,
+    changes=True,
+    audit="enable {Name:person}",
+)
 def user_enable(call: Call, request: messages.UserNameRequest) -> messages.AccountEntry:
     """Enable a disabled account."""
     return _account(services.user_switch(services.user_get(request.name), active=True, by=call.invoker))
@@ -173,21 +212,44 @@ def team_list(call: Call, request: Empty) -> TeamListResponse:
     )
 
 
-@behavior("/dms/organisation/new", request=OrganisationRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/organisation/new",
+    request=OrganisationRequest,
+    response=Empty,
+    changes=True,
+    audit="create the organisation {Name:team}",
+)
 def organisation_new(call: Call, request: OrganisationRequest) -> Empty:
     """Create an organisation. The caller becomes its owner."""
     teams.organisation_new(call.invoker, request.name)
     return Empty()
 
 
-@behavior("/dms/organisation/remove", request=OrganisationRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/organisation/remove",
+    request=OrganisationRequest,
+    response=Empty,
+    changes=True,
+    audit="remove the organisation {Name}",
+)
 def organisation_remove(call: Call, request: OrganisationRequest) -> Empty:
     """Remove an organisation and its teams; deployments stay with their owners."""
     teams.organisation_remove(call.invoker, request.name)
     return Empty()
 
 
-@behavior("/dms/organisation/member", request=OrganisationMemberRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/organisation/member",
+    request=OrganisationMemberRequest,
+    response=Empty,
+    changes=True,
+    audit=Either(
+        "Level",
+        "member",
+        "make {User:person} [{Level}|member] of {Organisation:team}",
+        "remove {User:person} from {Organisation:team}",
+    ),
+)
 def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty:
     """Make a person owner, admin or member of an organisation, or remove them from it.
 
@@ -199,35 +261,62 @@ def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty
     return Empty()
 
 
-@behavior("/dms/organisation/open", request=OrganisationOpenRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/organisation/open",
+    request=OrganisationOpenRequest,
+    response=Empty,
+    changes=True,
+    audit=Either("Open", True, "let people ask to join {Name:team}", "close {Name:team} to requests"),
+)
 def organisation_open(call: Call, request: OrganisationOpenRequest) -> Empty:
     """Let everybody on this site ask to join an organisation, or only its owners and admins add people."""
     joining.organisation_open(call.invoker, request.name, opens=request.open)
     return Empty()
 
 
-@behavior("/dms/organisation/join", request=OrganisationJoinRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/organisation/join",
+    request=OrganisationJoinRequest,
+    response=Empty,
+    changes=True,
+    audit=Either("Withdraw", False, "withdraw the request to join {Name:team}", "ask to join {Name:team}"),
+)
 def organisation_join(call: Call, request: OrganisationJoinRequest) -> Empty:
     """Ask the owners of an open organisation to let the caller join."""
     joining.join_ask(call.invoker, request.name, withdraw=request.withdraw)
     return Empty()
 
 
-@behavior("/dms/team/new", request=TeamRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/team/new", request=TeamRequest, response=Empty, changes=True, audit="create the team {Name:team}"
+)
 def team_new(call: Call, request: TeamRequest) -> Empty:
     """Create a team in an organisation."""
     teams.team_new(call.invoker, request.name)
     return Empty()
 
 
-@behavior("/dms/team/remove", request=TeamRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/team/remove", request=TeamRequest, response=Empty, changes=True, audit="remove the team {Name}"
+)
 def team_remove(call: Call, request: TeamRequest) -> Empty:
     """Remove a team. Its deployments then belong to their owners only."""
     teams.team_remove(call.invoker, request.name)
     return Empty()
 
 
-@behavior("/dms/team/member", request=TeamMemberRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/team/member",
+    request=TeamMemberRequest,
+    response=Empty,
+    changes=True,
+    audit=Either(
+        "Role",
+        "viewer",
+        "make {User:person} [{Role}|viewer] in {Team:team}",
+        "remove {User:person} from {Team:team}",
+    ),
+)
 def team_member(call: Call, request: TeamMemberRequest) -> Empty:
     """Add a member of the organisation to a team with a role, change that role, or remove them from the team."""
     who = _person(call, teams.team_get(call.invoker, request.team).organisation, request.user)

@@ -85,7 +85,13 @@ def site_settings_get(call: Call, request: Empty) -> SiteSettingsResponse:
     return _present()
 
 
-@behavior(SET, request=SiteSettingsRequest, response=SiteSettingsResponse, changes=True)
+@behavior(
+    SET,
+    request=SiteSettingsRequest,
+    response=SiteSettingsResponse,
+    changes=True,
+    audit="change the settings of the site",
+)
 def site_settings_set(call: Call, request: SiteSettingsRequest) -> SiteSettingsResponse:
     """Change settings of the site: all that the request names or, after a fault, none."""
     wanted = request.model_dump(exclude_none=True, exclude={"name", "through"})

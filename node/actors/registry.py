@@ -1,7 +1,7 @@
 """The registry of behaviors: each is declared once, with its path, request, response and handler.
 
 This one declaration yields the behavior's capability (the path), its REST endpoint, its OpenAPI entry, its CLI
-sub-command and its documentation.
+sub-command, its sentence in the audit log, its level in a share and its documentation.
 
     @behavior("/dms/node/onboarding/status", request=Empty, response=OnboardStatusResponse)
     def onboarding_status(call: Call, request: Empty) -> OnboardStatusResponse:
@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from node.actors.rules.message import Message
+from node.actors.rules.phrases import Phrase
 
 if TYPE_CHECKING:
     from capabilities.models import Identity
@@ -59,7 +60,8 @@ class Behavior:
 
     `changes`: the audit log also records allowed invocations. `public`: everybody may invoke the behavior, and the
     limiter bounds how often. `topic`: the broadcast topic on which it listens. `max_ahead_s`: how far ahead an
-    envelope may expire; None: the general limit.
+    envelope may expire; None: the general limit. `audit`: what the audit log says of a call. `share`: the lowest
+    level at which somebody with whom a deployment is shared may call it; without one it is for the owner.
 
     A path with `{id}` declares the behavior for every ensemble, with a capability for each. `template` is then this
     declared path, and `path` has the id.
@@ -72,6 +74,8 @@ class Behavior:
     changes: bool = False
     topic: str = ""
     max_ahead_s: float | None = None
+    audit: Phrase = ""
+    share: str = ""
     template: str = ""
 
     @property
@@ -129,6 +133,8 @@ def behavior(
     changes: bool = False,
     topic: str = "",
     max_ahead_s: float | None = None,
+    audit: Phrase = "",
+    share: str = "",
 ) -> Callable[[Callable[[Call, Request], Response]], Callable[[Call, Request], Response]]:
     """Declare the decorated function as the handler of `path`."""
 
@@ -142,6 +148,8 @@ def behavior(
                 changes=changes,
                 topic=topic,
                 max_ahead_s=max_ahead_s,
+                audit=audit,
+                share=share,
             )
         )
         return handler

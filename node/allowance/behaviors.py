@@ -100,14 +100,26 @@ def allowances_list(call: Call, request: OnNode) -> AllowancesResponse:
     return _answer(call)
 
 
-@behavior(GIVE, request=AllowanceRequest, response=AllowancesResponse, changes=True)
+@behavior(
+    GIVE,
+    request=AllowanceRequest,
+    response=AllowancesResponse,
+    changes=True,
+    audit="allow {Allowance}[ {Path}][, {More}][ on {Node:node}]",
+)
 def allowance_given(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Give an allowance to people, teams or everybody."""
     allowance_give(call, request.named(), request.whom)
     return _answer(call)
 
 
-@behavior("/dms/allowance/withdraw", request=AllowanceRequest, response=AllowancesResponse, changes=True)
+@behavior(
+    "/dms/allowance/withdraw",
+    request=AllowanceRequest,
+    response=AllowancesResponse,
+    changes=True,
+    audit="withdraw the allowance {Allowance}[ {Path}][, {More}][ on {Node:node}]",
+)
 def allowance_withdrawn(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Withdraw an allowance. Running workloads go on, but cannot start again."""
     allowance_withdraw(call, request.named(), request.whom)

@@ -68,7 +68,13 @@ def backup_status(call: Call, request: Empty) -> BackupStatusResponse:
     return _status()
 
 
-@behavior(SET, request=BackupSettingsRequest, response=BackupSettingsResponse, changes=True)
+@behavior(
+    SET,
+    request=BackupSettingsRequest,
+    response=BackupSettingsResponse,
+    changes=True,
+    audit="change the settings of the backups",
+)
 def backup_set(call: Call, request: BackupSettingsRequest) -> BackupSettingsResponse:
     """Set up backups, or change their place, times or keep rules."""
     before, lost = BackupRepository.objects.values_list("restic_id", flat=True).first(), left_behind()
@@ -77,7 +83,7 @@ def backup_set(call: Call, request: BackupSettingsRequest) -> BackupSettingsResp
     return BackupSettingsResponse(key=key, left_behind="" if same else lost, **dict(_status()))
 
 
-@behavior(REMOVE, request=Empty, response=BackupRemoveResponse, changes=True)
+@behavior(REMOVE, request=Empty, response=BackupRemoveResponse, changes=True, audit="end the backups")
 def backup_remove(call: Call, request: Empty) -> BackupRemoveResponse:
     """End the backups: the site forgets the repository and its key. The repository keeps its files."""
     lost = left_behind()
@@ -85,13 +91,13 @@ def backup_remove(call: Call, request: Empty) -> BackupRemoveResponse:
     return BackupRemoveResponse(left_behind=lost, **dict(_status()))
 
 
-@behavior(START, request=Empty, response=BackupRunItem, changes=True)
+@behavior(START, request=Empty, response=BackupRunItem, changes=True, audit="back up the site")
 def backup_start(call: Call, request: Empty) -> BackupRunItem:
     """Begin a backup of the site and its volumes, or return the one that has not ended."""
     return _item(run_request(Kind.BACKUP))
 
 
-@behavior(PROVE, request=Empty, response=BackupRunItem, changes=True)
+@behavior(PROVE, request=Empty, response=BackupRunItem, changes=True, audit="prove the backups")
 def backup_prove(call: Call, request: Empty) -> BackupRunItem:
     """Begin a proof, which restores backups into a scratch place and compares them."""
     return _item(run_request(Kind.PROOF))

@@ -130,7 +130,13 @@ def _run(row: BenchmarkRun | None, node: Node) -> BenchmarkResponse:
     )
 
 
-@behavior("/dms/node/benchmark", request=BenchmarkRequest, response=BenchmarkResponse, changes=True)
+@behavior(
+    "/dms/node/benchmark",
+    request=BenchmarkRequest,
+    response=BenchmarkResponse,
+    changes=True,
+    audit="measure [{Node:node}|the machine]",
+)
 def benchmark(call: Call, request: BenchmarkRequest) -> BenchmarkResponse:
     """Start a benchmark of this machine. The answer comes at once; `/dms/node/benchmark/status` returns the
     figures."""
@@ -170,7 +176,13 @@ def capability_get(call: Call, request: OnNode) -> CapabilityResponse:
     return _capability(call.invoker, call.node)
 
 
-@behavior("/dms/node/capability/set", request=CapabilitySetRequest, response=CapabilityResponse, changes=True)
+@behavior(
+    "/dms/node/capability/set",
+    request=CapabilitySetRequest,
+    response=CapabilityResponse,
+    changes=True,
+    audit="change the name, price or place of [{Node:node}|the machine]",
+)
 def capability_change(call: Call, request: CapabilitySetRequest) -> CapabilityResponse:
     """Set the hourly price and the location of this machine."""
     return _capability(
@@ -190,7 +202,11 @@ def preferences_get(call: Call, request: OnNode) -> PreferencesResponse:
 
 
 @behavior(
-    "/dms/node/preferences/set", request=PreferencesSetRequest, response=PreferencesResponse, changes=True
+    "/dms/node/preferences/set",
+    request=PreferencesSetRequest,
+    response=PreferencesResponse,
+    changes=True,
+    audit="change the preferences of [{Node:node}|the node]",
 )
 def preferences_change(call: Call, request: PreferencesSetRequest) -> PreferencesResponse:
     """Set the preferences of this node. It declines bid requests that do not match them, with a reason."""

@@ -13,6 +13,7 @@ from pydantic import Field
 from capabilities.services import authorize
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
+from node.actors.rules.phrases import Either
 from node.firewall.rules.egress import Reach
 from node.firewall.rules.openings import EXAMPLES, written
 from node.firewall.rules.policy import GUESTS, OPENINGS_MAX, OWN, USUAL, Rule, egress_for
@@ -126,7 +127,14 @@ def firewall_status(call: Call, request: OnNode) -> FirewallResponse:
     return _answer(call)
 
 
-@behavior(SET, request=FirewallRuleRequest, response=FirewallResponse, changes=True)
+@behavior(
+    SET,
+    request=FirewallRuleRequest,
+    response=FirewallResponse,
+    changes=True,
+    audit="change the firewall for [{For:site}|guests][, reach {Reach}][, allowed {Allow}]"
+    "[, withdrawn {Withdraw}][ on {Node:node}]",
+)
 def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
     """Change how far the workloads of guests, of one site or of the own people reach."""
     reach = "" if request.reach == AS_USUAL else request.reach
@@ -136,7 +144,18 @@ def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
     return _answer(call)
 
 
-@behavior(ACCEPT, request=FirewallAcceptRequest, response=FirewallResponse, changes=True)
+@behavior(
+    ACCEPT,
+    request=FirewallAcceptRequest,
+    response=FirewallResponse,
+    changes=True,
+    audit=Either(
+        "GuestsReachEverything",
+        False,
+        "accept that guests reach everything while the firewall does not hold[ on {Node:node}]",
+        "decline guests while the firewall does not hold[ on {Node:node}]",
+    ),
+)
 def firewall_accept(call: Call, request: FirewallAcceptRequest) -> FirewallResponse:
     """Let guests run and reach everything while the firewall does not hold, or withdraw that."""
     failure_accept(call.node, accepted=request.accepted, by=call.invoker)

@@ -62,7 +62,13 @@ class LoggerStatusResponse(Message):
     traces_fault: str = Field(default="", description="Why the last spans were not taken.")
 
 
-@behavior("/dms/node/logger/config", request=LoggerConfigRequest, response=LoggerConfigResponse, changes=True)
+@behavior(
+    "/dms/node/logger/config",
+    request=LoggerConfigRequest,
+    response=LoggerConfigResponse,
+    changes=True,
+    audit="change how the node logs",
+)
 def logger_config(call: Call, request: LoggerConfigRequest) -> LoggerConfigResponse:
     """Change the node's log level and where log lines and traces go: all settings or, after a fault, none."""
     wanted = request.model_dump()

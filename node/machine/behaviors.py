@@ -105,14 +105,26 @@ def _answer(amount: Resources) -> ResourcesResponse:
     return ResourcesResponse(ok=True, resources=amount.document())
 
 
-@behavior("/dms/node/onboarding/onboard", request=OnboardRequest, response=OnboardResponse, changes=True)
+@behavior(
+    "/dms/node/onboarding/onboard",
+    request=OnboardRequest,
+    response=OnboardResponse,
+    changes=True,
+    audit="offer [{Node:node}|the machine]",
+)
 def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
     """Onboard this machine: offer a part of its resources, or change that part."""
     amount = onboarding.onboard(call, request.resources(), gpus=request.gpus, no_gpu=request.no_gpu)
     return OnboardResponse(success=True, config={"onboarded_resources": amount.document()})
 
 
-@behavior("/dms/node/onboarding/offboard", request=OnNode, response=OffboardResponse, changes=True)
+@behavior(
+    "/dms/node/onboarding/offboard",
+    request=OnNode,
+    response=OffboardResponse,
+    changes=True,
+    audit="stop offering [{Node:node}|the machine]",
+)
 def offboard(call: Call, request: OnNode) -> OffboardResponse:
     """Offboard this machine. Refused, with a list of the allocations, while work runs."""
     onboarding.offboard(call)

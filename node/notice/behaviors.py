@@ -206,7 +206,9 @@ def notice_list(call: Call, request: NoticeListRequest) -> NoticeListResponse:
     return NoticeListResponse(notices=entries, total=rows.count(), unread=unread.count())
 
 
-@behavior(READ, request=NoticeReadRequest, response=NoticeReadResponse, changes=True)
+@behavior(
+    READ, request=NoticeReadRequest, response=NoticeReadResponse, changes=True, audit="mark notices as read"
+)
 def notice_read(call: Call, request: NoticeReadRequest) -> NoticeReadResponse:
     """Mark notices of the caller as read."""
     rows = selectors.notices_of(call.invoker)
@@ -226,7 +228,13 @@ def channel_list(call: Call, request: Empty) -> ChannelListResponse:
     )
 
 
-@behavior(f"{CHANNEL}/add", request=ChannelAddRequest, response=ChannelSecretResponse, changes=True)
+@behavior(
+    f"{CHANNEL}/add",
+    request=ChannelAddRequest,
+    response=ChannelSecretResponse,
+    changes=True,
+    audit="add the channel {Name} for notices",
+)
 def channel_add(call: Call, request: ChannelAddRequest) -> ChannelSecretResponse:
     """Add a webhook or a service of Apprise to the caller's channels."""
     choices = _choices(call.invoker, request.kinds)
@@ -234,7 +242,13 @@ def channel_add(call: Call, request: ChannelAddRequest) -> ChannelSecretResponse
     return ChannelSecretResponse(**dict(_channel(row, call.invoker)), secret=secret)
 
 
-@behavior(f"{CHANNEL}/set", request=ChannelSetRequest, response=ChannelEntry, changes=True)
+@behavior(
+    f"{CHANNEL}/set",
+    request=ChannelSetRequest,
+    response=ChannelEntry,
+    changes=True,
+    audit="change the channel {Name} for notices",
+)
 def channel_set(call: Call, request: ChannelSetRequest) -> ChannelEntry:
     """Choose the kinds of notices that a channel takes, or switch it on or off."""
     choices = _choices(call.invoker, request.kinds)
@@ -243,7 +257,13 @@ def channel_set(call: Call, request: ChannelSetRequest) -> ChannelEntry:
     return _channel(row, call.invoker)
 
 
-@behavior(f"{CHANNEL}/renew", request=ChannelRequest, response=ChannelSecretResponse, changes=True)
+@behavior(
+    f"{CHANNEL}/renew",
+    request=ChannelRequest,
+    response=ChannelSecretResponse,
+    changes=True,
+    audit="renew the signing secret of the channel {Name}",
+)
 def channel_renew(call: Call, request: ChannelRequest) -> ChannelSecretResponse:
     """Give a webhook a new signing secret. The former one also signs for a day."""
     row = channels.channel_get(call.invoker, request.name)
@@ -251,7 +271,13 @@ def channel_renew(call: Call, request: ChannelRequest) -> ChannelSecretResponse:
     return ChannelSecretResponse(**dict(_channel(row, call.invoker)), secret=secret)
 
 
-@behavior(f"{CHANNEL}/remove", request=ChannelRequest, response=ChannelEntry, changes=True)
+@behavior(
+    f"{CHANNEL}/remove",
+    request=ChannelRequest,
+    response=ChannelEntry,
+    changes=True,
+    audit="remove the channel {Name} for notices",
+)
 def channel_remove(call: Call, request: ChannelRequest) -> ChannelEntry:
     """Remove a channel with its deliveries, also those that wait."""
     row = channels.channel_get(call.invoker, request.name)
@@ -259,7 +285,13 @@ def channel_remove(call: Call, request: ChannelRequest) -> ChannelEntry:
     return _channel(row, call.invoker)
 
 
-@behavior(f"{CHANNEL}/test", request=ChannelRequest, response=DeliveryEntry, changes=True)
+@behavior(
+    f"{CHANNEL}/test",
+    request=ChannelRequest,
+    response=DeliveryEntry,
+    changes=True,
+    audit="test the channel {Name} for notices",
+)
 def channel_test(call: Call, request: ChannelRequest) -> DeliveryEntry:
     """Send a test through a channel. The log of deliveries gets its outcome."""
     return _delivery(deliveries.send_test(channels.channel_get(call.invoker, request.name), call.now))
@@ -275,7 +307,13 @@ def delivery_list(call: Call, request: DeliveryListRequest) -> DeliveryListRespo
     return DeliveryListResponse(deliveries=[_delivery(row) for row in shown], total=rows.count())
 
 
-@behavior(f"{DELIVERY}/again", request=DeliveryRequest, response=DeliveryEntry, changes=True)
+@behavior(
+    f"{DELIVERY}/again",
+    request=DeliveryRequest,
+    response=DeliveryEntry,
+    changes=True,
+    audit="send a notice again",
+)
 def delivery_again(call: Call, request: DeliveryRequest) -> DeliveryEntry:
     """Send a delivery again at once, with the same id."""
     return _delivery(deliveries.delivery_repeat(call.invoker, request.id, call.now))

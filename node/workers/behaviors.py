@@ -67,7 +67,11 @@ class WorkerRedeemResponse(Message):
 
 
 @behavior(
-    "/dms/node/workers/invite", request=WorkerInviteRequest, response=WorkerInviteResponse, changes=True
+    "/dms/node/workers/invite",
+    request=WorkerInviteRequest,
+    response=WorkerInviteResponse,
+    changes=True,
+    audit="invite a machine[ as {Node}]",
 )
 def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResponse:
     """Create the command with which another machine joins this site as a worker node."""
@@ -86,7 +90,11 @@ def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResp
 
 
 @behavior(
-    "/dms/node/workers/redeem", request=WorkerRedeemRequest, response=WorkerRedeemResponse, changes=True
+    "/dms/node/workers/redeem",
+    request=WorkerRedeemRequest,
+    response=WorkerRedeemResponse,
+    changes=True,
+    audit="join as a worker node",
 )
 def workers_redeem(call: Call, request: WorkerRedeemRequest) -> WorkerRedeemResponse:
     """Return the addresses of the site's database and broker to the invited machine. Only the key in the invitation

@@ -56,7 +56,7 @@ def info_of(row: Contract, now: datetime, names: Names | None = None) -> Contrac
     )
 
 
-@behavior(CREATE, request=ContractRequest, response=ContractInfo, changes=True)
+@behavior(CREATE, request=ContractRequest, response=ContractInfo, changes=True, audit="propose a contract")
 def contract_create(call: Call, request: ContractRequest) -> ContractInfo:
     """Sign a contract and propose it to another site."""
     own, asked = contracts.own_did(), request.participants
@@ -110,21 +110,33 @@ def contract_info(call: Call, request: ContractNamed) -> ContractParties:
     return ContractParties(provider=provider, requestor=requestor)
 
 
-@behavior(APPROVE, request=ContractNamed, response=ContractInfo, changes=True)
+@behavior(
+    APPROVE,
+    request=ContractNamed,
+    response=ContractInfo,
+    changes=True,
+    audit="accept the contract {contract_did}",
+)
 def contract_approve(call: Call, request: ContractNamed) -> ContractInfo:
     """Accept and sign a contract that another site has proposed."""
     row = contracts.contract_get(call.invoker, request.contract_did)
     return info_of(contracts.contract_accept(row.did, call.now), call.now)
 
 
-@behavior(TERMINATE, request=ContractNamed, response=ContractInfo, changes=True)
+@behavior(
+    TERMINATE,
+    request=ContractNamed,
+    response=ContractInfo,
+    changes=True,
+    audit="end the contract {contract_did}",
+)
 def contract_terminate(call: Call, request: ContractNamed) -> ContractInfo:
     """Give notice of a contract, or withdraw or decline a proposal."""
     row = contracts.contract_get(call.invoker, request.contract_did)
     return info_of(contracts.contract_terminate(row.did, call.now), call.now)
 
 
-@behavior(CONTRACT, request=ContractCopy, response=Empty, changes=True)
+@behavior(CONTRACT, request=ContractCopy, response=Empty, changes=True, audit="send its copy of a contract")
 def contract_copy(call: Call, request: ContractCopy) -> Empty:
     """Take another site's copy of a contract with this one: a proposal, its acceptance, or a notice."""
     contracts.contract_take(call.invoker.did, request.contract, call.now)

@@ -27,6 +27,7 @@ from deployments.cost.services import budgets
 from deployments.cost.services.sites import Names, did_named, peer_named
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
+from node.actors.rules.phrases import Either
 from node.capability.rules.money import Money, Unclear
 from node.models import Peer
 
@@ -75,7 +76,15 @@ def line_of(share: selectors.Share, names: Names) -> CostLine:
     )
 
 
-@behavior(NAMES, request=NamesRequest, response=Empty, changes=True)
+@behavior(
+    NAMES,
+    request=NamesRequest,
+    response=Empty,
+    changes=True,
+    audit=Either(
+        "Tell", True, "tell {Site:site} the names of people", "keep the names of people from {Site:site}"
+    ),
+)
 def cost_names(call: Call, request: NamesRequest) -> Empty:
     """Choose whether a provider is told the names of the people of this site whose work it runs."""
     Peer.objects.filter(pk=peer_named(request.site).pk).update(gets_names=request.tell)
@@ -99,7 +108,13 @@ def budget_list(call: Call, request: Empty) -> BudgetList:
     )
 
 
-@behavior(BUDGET_SET, request=BudgetRequest, response=BudgetList, changes=True)
+@behavior(
+    BUDGET_SET,
+    request=BudgetRequest,
+    response=BudgetList,
+    changes=True,
+    audit="set the budget of {For} to [{Amount}|no limit]",
+)
 def budget_set(call: Call, request: BudgetRequest) -> BudgetList:
     """Limit what a person or a team may spend on other sites each month."""
     try:

@@ -62,7 +62,13 @@ def statement_info(call: Call, request: StatementRequest) -> StatementInfo:
     return info_of(statements.statement_get(request.id), whole=True)
 
 
-@behavior(CLOSE, request=CloseRequest, response=StatementInfo, changes=True)
+@behavior(
+    CLOSE,
+    request=CloseRequest,
+    response=StatementInfo,
+    changes=True,
+    audit="close the period with {Site:site}",
+)
 def statement_close(call: Call, request: CloseRequest) -> StatementInfo:
     """Draw up the statement for a site now, and not at the end of the month."""
     row = statements.statement_close(peer_named(request.site), call.now)
@@ -72,7 +78,9 @@ def statement_close(call: Call, request: CloseRequest) -> StatementInfo:
     return info_of(row)
 
 
-@behavior(PAID, request=PaidRequest, response=StatementInfo, changes=True)
+@behavior(
+    PAID, request=PaidRequest, response=StatementInfo, changes=True, audit="mark statement {ID} as paid"
+)
 def statement_paid(call: Call, request: PaidRequest) -> StatementInfo:
     """Mark a statement as paid. The other site then confirms that."""
     return info_of(
@@ -80,13 +88,21 @@ def statement_paid(call: Call, request: PaidRequest) -> StatementInfo:
     )
 
 
-@behavior(CONFIRM, request=StatementRequest, response=StatementInfo, changes=True)
+@behavior(
+    CONFIRM,
+    request=StatementRequest,
+    response=StatementInfo,
+    changes=True,
+    audit="confirm the payment of statement {ID}",
+)
 def statement_confirm(call: Call, request: StatementRequest) -> StatementInfo:
     """Confirm that a statement is paid, as the other site says."""
     return info_of(statements.statement_pay(statements.statement_get(request.id).pk, None, call.now))
 
 
-@behavior(STATEMENT, request=StatementCopy, response=Empty, changes=True)
+@behavior(
+    STATEMENT, request=StatementCopy, response=Empty, changes=True, audit="send its copy of a statement"
+)
 def statement_copy(call: Call, request: StatementCopy) -> Empty:
     """Take another site's copy of a statement with this one. This site compares it with its meter, and signs."""
     statements.statement_take(call.invoker.did, request.statement, call.now)

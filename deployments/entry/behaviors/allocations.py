@@ -25,6 +25,7 @@ from deployments.engine.wishes import (
 from deployments.messages import SILENT_SAYS
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.sharing import Level
 from deployments.selectors import (
     allocation_of,
     allocation_view,
@@ -98,6 +99,8 @@ class AllocationRestartResponse(AllocationControlResponse):
     request=AllocationRestartRequest,
     response=AllocationRestartResponse,
     changes=True,
+    audit="restart [{AllocationName:service} of ]{ID:deployment}",
+    share=Level.MANAGE,
 )
 def allocation_restart(call: Call, request: AllocationRestartRequest) -> AllocationRestartResponse:
     """Restart allocations, in the order of `depends_on`. They keep their resources and ports."""
@@ -127,6 +130,8 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     request=AllocationControlRequest,
     response=AllocationControlResponse,
     changes=True,
+    audit="stop [{AllocationName:service} of ]{ID:deployment}",
+    share=Level.MANAGE,
 )
 def allocation_stop(call: Call, request: AllocationControlRequest) -> AllocationControlResponse:
     """Stop one allocation for good. After its last allocation, the deployment is completed."""
@@ -189,7 +194,12 @@ class AllocationStatsResponse(Message):
     error: str = Field("", alias="Error")
 
 
-@behavior("/dms/node/allocation/stats", request=AllocationStatsRequest, response=AllocationStatsResponse)
+@behavior(
+    "/dms/node/allocation/stats",
+    request=AllocationStatsRequest,
+    response=AllocationStatsResponse,
+    share=Level.SEE,
+)
 def allocation_stats(call: Call, request: AllocationStatsRequest) -> AllocationStatsResponse:
     """Report how much CPU, memory, network, disk and GPU allocations use, now and over time."""
     window = _window(request, call.now)

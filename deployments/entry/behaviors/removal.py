@@ -12,6 +12,7 @@ from capabilities.services import authorize
 from deployments.models import Deployment
 from deployments.removal import deployments_delete
 from deployments.rules import states
+from deployments.rules.sharing import Level
 from deployments.run.rules import RUN_OF
 from deployments.selectors import (
     deployment_get,
@@ -94,7 +95,14 @@ class PruneResponse(Message):
     error: str = Field("", alias="Error")
 
 
-@behavior("/dms/node/deployment/delete", request=DeleteRequest, response=DeleteResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/delete",
+    request=DeleteRequest,
+    response=DeleteResponse,
+    changes=True,
+    audit="delete {ID:deployment}",
+    share=Level.MANAGE,
+)
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -148,7 +156,13 @@ def _demand_ended(deployment: Deployment) -> None:
         )
 
 
-@behavior("/dms/node/deployment/prune", request=PruneRequest, response=PruneResponse, changes=True)
+@behavior(
+    "/dms/node/deployment/prune",
+    request=PruneRequest,
+    response=PruneResponse,
+    changes=True,
+    audit="delete ended deployments",
+)
 def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
     """Delete the deployments that ended before a time, or all that have ended; a tombstone of each allocation stays."""
     if bool(request.before) == request.all:

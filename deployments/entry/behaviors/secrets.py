@@ -46,7 +46,11 @@ SHOWN = 10
 
 
 @behavior(
-    "/dms/node/deployment/secret/set", request=SecretSetRequest, response=SecretSetResponse, changes=True
+    "/dms/node/deployment/secret/set",
+    request=SecretSetRequest,
+    response=SecretSetResponse,
+    changes=True,
+    audit="store the secret {Name}[ of {Team}]",
 )
 def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
     """Store a secret of the caller or of a team, and say which deployments, schedules and arrays use it.
@@ -135,6 +139,7 @@ def secret_check(call: Call, request: SecretCheckRequest) -> SecretCheckResponse
     request=SecretDeleteRequest,
     response=SecretDeleteResponse,
     changes=True,
+    audit="delete the secret {Name}[ of {Team}]",
 )
 def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteResponse:
     """Delete a secret. The request is refused while it is in use, unless it says `Force`."""
@@ -177,6 +182,7 @@ def _find(rows: QuerySet[Secret], name: str) -> Secret:
     request=AllocationSecretsRequest,
     response=AllocationSecretsResponse,
     changes=True,
+    audit="fetch the secrets of {AllocName:service} of {id:deployment}",
 )
 def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> AllocationSecretsResponse:
     """Give the secrets of an allocation to the site that starts it, encrypted for the key of that site."""

@@ -41,14 +41,26 @@ def allocation_usage(call: Call, request: messages.UsageRequest) -> messages.Usa
     return usage_of(rows, call.now)
 
 
-@behavior(f"{BASE}restart", request=messages.OfAllocation, response=messages.Done, changes=True)
+@behavior(
+    f"{BASE}restart",
+    request=messages.OfAllocation,
+    response=messages.Done,
+    changes=True,
+    audit="restart {AllocName:service} of {id:deployment}",
+)
 def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Restart an allocation for its orchestrator, with the same resources and ports."""
     allocation_restart_ask(_welcome(call, request), actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 
-@behavior(f"{BASE}start", request=messages.OfAllocation, response=messages.Done, changes=True)
+@behavior(
+    f"{BASE}start",
+    request=messages.OfAllocation,
+    response=messages.Done,
+    changes=True,
+    audit="start {AllocName:service} of {id:deployment}",
+)
 def allocation_begun(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended or that pauses before a restart; others are left alone."""
     instance = _welcome(call, request)
@@ -69,14 +81,26 @@ def allocation_health_registered(call: Call, request: messages.HealthRegisterReq
     return check_known(_instance(call, request), request.healthcheck)
 
 
-@behavior(f"{BASE}shutdown", request=messages.OfAllocation, response=messages.Done, changes=True)
+@behavior(
+    f"{BASE}shutdown",
+    request=messages.OfAllocation,
+    response=messages.Done,
+    changes=True,
+    audit="stop {AllocName:service} of {id:deployment}",
+)
 def allocation_shut_down(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Stop an allocation permanently for its orchestrator."""
     allocation_stop_ask(_instance(call, request), actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 
-@behavior(f"{BASE}exec", request=messages.RemoteExecRequest, response=ExecResponse, changes=True)
+@behavior(
+    f"{BASE}exec",
+    request=messages.RemoteExecRequest,
+    response=ExecResponse,
+    changes=True,
+    audit="open a terminal in {AllocName:service} of {id:deployment}",
+)
 def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecResponse:
     """Run a command inside an allocation for its orchestrator.
 
@@ -85,7 +109,13 @@ def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecR
     return exec_ticket(call, _instance(call, request), request.run(), "/ws/site/exec/")
 
 
-@behavior(f"{BASE}open", request=messages.RemoteOpenRequest, response=OpenResponse, changes=True)
+@behavior(
+    f"{BASE}open",
+    request=messages.RemoteOpenRequest,
+    response=OpenResponse,
+    changes=True,
+    audit="connect to {AllocName:service} of {id:deployment}",
+)
 def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResponse:
     """Connect to a TCP port of an allocation for its orchestrator.
 

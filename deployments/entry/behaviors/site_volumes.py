@@ -39,14 +39,26 @@ def stored_list(call: Call, request: messages.StoredListRequest) -> messages.Sto
     )
 
 
-@behavior(messages.DELETE, request=messages.StoredName, response=Done, changes=True)
+@behavior(
+    messages.DELETE,
+    request=messages.StoredName,
+    response=Done,
+    changes=True,
+    audit="delete its volume {Name}",
+)
 def stored_delete(call: Call, request: messages.StoredName) -> Done:
     """Delete a volume of the calling site with all its files. The request is refused while a job mounts it."""
     volume_delete(_found(call, request), call.invoker)
     return Done(ok=True)
 
 
-@behavior(messages.FILES, request=messages.StoredFilesRequest, response=VolumeFilesResponse, changes=True)
+@behavior(
+    messages.FILES,
+    request=messages.StoredFilesRequest,
+    response=VolumeFilesResponse,
+    changes=True,
+    audit="work on the files of its volume {Name}",
+)
 def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume of the calling site. The answer is a ticket for a WebSocket of this site."""
     path, *numbers = request.command
@@ -54,14 +66,26 @@ def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFile
     return files_ticket(call, _found(call, request), command, "/ws/site/exec/")
 
 
-@behavior(messages.RECEIVE, request=messages.ReceiveRequest, response=messages.Receiving, changes=True)
+@behavior(
+    messages.RECEIVE,
+    request=messages.ReceiveRequest,
+    response=messages.Receiving,
+    changes=True,
+    audit="copy its volume {Name} here",
+)
 def stored_receive(call: Call, request: messages.ReceiveRequest) -> messages.Receiving:
     """Begin or continue the copy of a volume of the calling site. It counts as disk, and nothing can mount it."""
     row = incoming_open(_node(request), call.invoker, request, call.now)
     return messages.Receiving(whole=not row.incoming_at)
 
 
-@behavior(messages.KEEP, request=messages.ReceiveRequest, response=Done, changes=True)
+@behavior(
+    messages.KEEP,
+    request=messages.ReceiveRequest,
+    response=Done,
+    changes=True,
+    audit="finish the copy of its volume {Name}",
+)
 def stored_keep(call: Call, request: messages.ReceiveRequest) -> Done:
     """Make a copy of the calling site a volume, because it is whole."""
     incoming_keep(_node(request), call.invoker, request, call.now)

@@ -84,7 +84,13 @@ def deployment_edge(call: Call, request: messages.EdgeRequest) -> messages.EdgeR
     return messages.EdgeResponse(ok=near and wide, rtt_ms=rtt_ms, bw_kbps=bw_kbps)
 
 
-@behavior("/dms/deployment/part", request=messages.PartRequest, response=messages.JobState, changes=True)
+@behavior(
+    "/dms/deployment/part",
+    request=messages.PartRequest,
+    response=messages.JobState,
+    changes=True,
+    audit="change its work for {EnsembleID:deployment}",
+)
 def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobState:
     """Make this site's job of a deployment what its orchestrator wants; the answer has its state, and reports follow.
 
@@ -96,7 +102,11 @@ def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobSt
 
 
 @behavior(
-    "/dms/deployment/commit", request=messages.CommitRequest, response=messages.CommitResponse, changes=True
+    "/dms/deployment/commit",
+    request=messages.CommitRequest,
+    response=messages.CommitResponse,
+    changes=True,
+    audit="reserve resources for [{Name}|{EnsembleID:deployment}]",
 )
 def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.CommitResponse:
     """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
@@ -106,14 +116,24 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
 
 
 @behavior(
-    "/dms/deployment/allocate", request=messages.AllocateRequest, response=messages.JobState, changes=True
+    "/dms/deployment/allocate",
+    request=messages.AllocateRequest,
+    response=messages.JobState,
+    changes=True,
+    audit="start work for {EnsembleID:deployment}",
 )
 def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
     """Start a job that was committed whole; the answer has its state, and reports follow."""
     return _state(provider.job_allocate(call.invoker, request, call.now))
 
 
-@behavior("/dms/deployment/revert", request=messages.OfEpoch, response=messages.JobState, changes=True)
+@behavior(
+    "/dms/deployment/revert",
+    request=messages.OfEpoch,
+    response=messages.JobState,
+    changes=True,
+    audit="end the work for {EnsembleID:deployment}",
+)
 def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobState:
     """End a committed or running job: stop its allocations and free their resources."""
     with transaction.atomic():

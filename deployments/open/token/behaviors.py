@@ -13,6 +13,7 @@ from deployments.open.rules import TOKEN_HEADER
 from deployments.open.services import OPEN
 from deployments.open.token.services import token_create, tokens_revoke, tokens_shown
 from deployments.open.visits import address_of
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.sharing.checks import capability_refused
 from node.actors.registry import Call, behavior
@@ -67,7 +68,14 @@ class ServiceTokens(Message):
     tokens: list[ServiceTokenEntry] = Field(alias="Tokens")
 
 
-@behavior(f"{OPEN}/token/new", request=ServiceTokenNewRequest, response=ServiceTokenNewResponse, changes=True)
+@behavior(
+    f"{OPEN}/token/new",
+    request=ServiceTokenNewRequest,
+    response=ServiceTokenNewResponse,
+    changes=True,
+    audit="create a token for [port {Port} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
 def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTokenNewResponse:
     """Create a token with which a program reaches one port of a private service. It acts with the caller's right."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
@@ -89,14 +97,21 @@ def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTok
     )
 
 
-@behavior(f"{OPEN}/token/list", request=ServiceTokenListRequest, response=ServiceTokens)
+@behavior(f"{OPEN}/token/list", request=ServiceTokenListRequest, response=ServiceTokens, share=Level.USE)
 def service_token_list(call: Call, request: ServiceTokenListRequest) -> ServiceTokens:
     """List the caller's service tokens of a deployment. People who manage it see those of everybody."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
     return ServiceTokens(tokens=[_entry(row) for row in tokens_shown(call.invoker, deployment, call.now)])
 
 
-@behavior(f"{OPEN}/token/revoke", request=ServiceTokenRevokeRequest, response=ServiceTokens, changes=True)
+@behavior(
+    f"{OPEN}/token/revoke",
+    request=ServiceTokenRevokeRequest,
+    response=ServiceTokens,
+    changes=True,
+    audit="revoke a service token of {EnsembleID:deployment}",
+    share=Level.USE,
+)
 def service_token_revoke(call: Call, request: ServiceTokenRevokeRequest) -> ServiceTokens:
     """Revoke a service token and close its connections. The response lists the tokens that are left."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)

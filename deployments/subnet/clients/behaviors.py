@@ -11,6 +11,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Subnet, SubnetClient
 from deployments.open.services import OPEN
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from deployments.sharing.checks import capability_refused
 from deployments.subnet.clients.rules import CLIENT, Tunnel, configuration, public_key_of, tunnel_of
@@ -76,7 +77,14 @@ class Clients(Message):
     clients: list[ClientEntry] = Field(alias="Clients")
 
 
-@behavior(f"{CLIENT}/new", request=ClientNewRequest, response=ClientEntry, changes=True)
+@behavior(
+    f"{CLIENT}/new",
+    request=ClientNewRequest,
+    response=ClientEntry,
+    changes=True,
+    audit="connect [the computer {Name}|a computer] to {ID:deployment}",
+    share=Level.USE,
+)
 def client_new(call: Call, request: ClientNewRequest) -> ClientEntry:
     """Let a computer join the private network with WireGuard, for as long as the caller may use the deployment."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
@@ -92,14 +100,21 @@ def client_new(call: Call, request: ClientNewRequest) -> ClientEntry:
     return entries_of(deployment, [row])[0]
 
 
-@behavior(f"{CLIENT}/list", request=ClientsRequest, response=Clients)
+@behavior(f"{CLIENT}/list", request=ClientsRequest, response=Clients, share=Level.USE)
 def client_list(call: Call, request: ClientsRequest) -> Clients:
     """List the caller's computers in a deployment's network. People who manage it see those of everybody."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     return Clients(clients=entries_of(deployment, clients_shown(call.invoker, deployment)))
 
 
-@behavior(f"{CLIENT}/end", request=ClientEndRequest, response=Clients, changes=True)
+@behavior(
+    f"{CLIENT}/end",
+    request=ClientEndRequest,
+    response=Clients,
+    changes=True,
+    audit="disconnect a computer from {ID:deployment}",
+    share=Level.USE,
+)
 def client_ended(call: Call, request: ClientEndRequest) -> Clients:
     """Take a computer out of a deployment's network. The response lists those that are left."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)

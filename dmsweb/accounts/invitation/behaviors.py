@@ -69,7 +69,13 @@ def _entry(row: PersonInvitation) -> dict[str, object]:
     }
 
 
-@behavior("/dms/user/invite", request=InviteRequest, response=InviteResponse, changes=True)
+@behavior(
+    "/dms/user/invite",
+    request=InviteRequest,
+    response=InviteResponse,
+    changes=True,
+    audit="invite [{Name}|a person][ as {Role}]",
+)
 def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
     """Invite a person. The link creates one account with this role, until it ends."""
     if call.source == "peer":
@@ -92,7 +98,13 @@ def invitation_list(call: Call, request: Empty) -> InvitationListResponse:
     return InvitationListResponse(invitations=rows)
 
 
-@behavior("/dms/user/invitation/revoke", request=InvitationRevokeRequest, response=Empty, changes=True)
+@behavior(
+    "/dms/user/invitation/revoke",
+    request=InvitationRevokeRequest,
+    response=Empty,
+    changes=True,
+    audit="withdraw an invitation",
+)
 def invitation_revoke(call: Call, request: InvitationRevokeRequest) -> Empty:
     """Withdraw an invitation."""
     invitations.invitation_revoke(request.id)

@@ -95,7 +95,13 @@ def _owner(call: Call, name: str) -> User:
     return services.user_get(name)
 
 
-@behavior("/dms/token/new", request=TokenNewRequest, response=TokenNewResponse, changes=True)
+@behavior(
+    "/dms/token/new",
+    request=TokenNewRequest,
+    response=TokenNewResponse,
+    changes=True,
+    audit="create the API token {Name}[ for {User:person}]",
+)
 def token_new(call: Call, request: TokenNewRequest) -> TokenNewResponse:
     """Create an API token. It can be limited to some capabilities, a lifetime and one deployment."""
     owner = _owner(call, request.user)
@@ -117,7 +123,13 @@ def token_list(call: Call, request: Empty) -> TokenListResponse:
     return TokenListResponse(tokens=[TokenEntry.model_validate(_entry(row)) for row in rows])
 
 
-@behavior("/dms/token/revoke", request=TokenRevokeRequest, response=WaysLeft, changes=True)
+@behavior(
+    "/dms/token/revoke",
+    request=TokenRevokeRequest,
+    response=WaysLeft,
+    changes=True,
+    audit="revoke an API token[ of {User:person}]",
+)
 def token_revoke(call: Call, request: TokenRevokeRequest) -> WaysLeft:
     """Revoke an API token at once. Open sockets and terminals that use it close.
 

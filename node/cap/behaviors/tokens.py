@@ -169,7 +169,13 @@ def cap_list(call: Call, request: CapListRequest) -> CapListResponse:
     return CapListResponse(context=name, ended=listed, **anchors.document(did))
 
 
-@behavior("/dms/cap/anchor", request=CapAnchorRequest, response=CapAnchorResponse, changes=True)
+@behavior(
+    "/dms/cap/anchor",
+    request=CapAnchorRequest,
+    response=CapAnchorResponse,
+    changes=True,
+    audit="change the anchors of [{Context}|the node]",
+)
 def cap_anchor(call: Call, request: CapAnchorRequest) -> CapAnchorResponse:
     """Anchor tokens in the node's context, all of them or none. A root can only be added on the machine itself."""
     if request.root:
@@ -188,25 +194,49 @@ def cap_anchor(call: Call, request: CapAnchorRequest) -> CapAnchorResponse:
     )
 
 
-@behavior("/dms/cap/require/anchor", request=TokensRequest, response=CapAnchorResponse, changes=True)
+@behavior(
+    "/dms/cap/require/anchor",
+    request=TokensRequest,
+    response=CapAnchorResponse,
+    changes=True,
+    audit="accept the tokens of others",
+)
 def require_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Accept the tokens of the DIDs that these tokens name."""
     return _anchored(call, require=tokens_in(request.token, "Token"))
 
 
-@behavior("/dms/cap/provide/anchor", request=TokensRequest, response=CapAnchorResponse, changes=True)
+@behavior(
+    "/dms/cap/provide/anchor",
+    request=TokensRequest,
+    response=CapAnchorResponse,
+    changes=True,
+    audit="keep tokens of others",
+)
 def provide_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Keep tokens that others gave to this node, so that it can use them there."""
     return _anchored(call, provide=tokens_in(request.token, "Token"))
 
 
-@behavior("/dms/cap/revoke/anchor", request=TokensRequest, response=CapAnchorResponse, changes=True)
+@behavior(
+    "/dms/cap/revoke/anchor",
+    request=TokensRequest,
+    response=CapAnchorResponse,
+    changes=True,
+    audit="pass on revocations",
+)
 def revoke_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Apply revocations: the revoked tokens are invalid here at once, and at other sites soon."""
     return _anchored(call, revoke=tokens_in(request.token, "Token"))
 
 
-@behavior("/dms/cap/remove", request=CapRemoveRequest, response=CapRemoveResponse, changes=True)
+@behavior(
+    "/dms/cap/remove",
+    request=CapRemoveRequest,
+    response=CapRemoveResponse,
+    changes=True,
+    audit="remove an anchor",
+)
 def cap_remove(call: Call, request: CapRemoveRequest) -> CapRemoveResponse:
     """Remove a require or provide anchor from the node's context."""
     token = contexts.anchor_named(CONTEXT, request.kind, request.key)
@@ -217,7 +247,13 @@ def cap_remove(call: Call, request: CapRemoveRequest) -> CapRemoveResponse:
     return CapRemoveResponse(ways=ways_left(token.subject, token.capabilities) if call.is_root else [])
 
 
-@behavior("/dms/cap/grant", request=CapGrantRequest, response=CapTokensResponse, changes=True)
+@behavior(
+    "/dms/cap/grant",
+    request=CapGrantRequest,
+    response=CapTokensResponse,
+    changes=True,
+    audit="grant {Capabilities} to {Subject:site}",
+)
 def cap_grant(call: Call, request: CapGrantRequest) -> CapTokensResponse:
     """Grant capabilities of this node to a DID. The node keeps the token, so the DID need not send it."""
     if not call.is_root:
@@ -230,7 +266,13 @@ def cap_grant(call: Call, request: CapGrantRequest) -> CapTokensResponse:
     return _given(call.node.identity, request, request.lifetime_s, services.grant)
 
 
-@behavior("/dms/cap/delegate", request=CapDelegateRequest, response=CapTokensResponse, changes=True)
+@behavior(
+    "/dms/cap/delegate",
+    request=CapDelegateRequest,
+    response=CapTokensResponse,
+    changes=True,
+    audit="delegate {Capabilities} to {Subject:site}",
+)
 def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     """Delegate capabilities that the invoker holds here, or, as a root, capabilities that others gave to the node.
 
@@ -259,7 +301,13 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     return CapTokensResponse(token=TokenList(issued).document())
 
 
-@behavior("/dms/cap/revoke", request=CapRevokeRequest, response=CapRevokeResponse, changes=True)
+@behavior(
+    "/dms/cap/revoke",
+    request=CapRevokeRequest,
+    response=CapRevokeResponse,
+    changes=True,
+    audit="revoke [token {ID}|tokens]",
+)
 def cap_revoke(call: Call, request: CapRevokeRequest) -> CapRevokeResponse:
     """Revoke a token that was issued here, and every token that rests on it. This cannot be undone."""
     row = token_row(request.id, request.key)
@@ -270,7 +318,13 @@ def cap_revoke(call: Call, request: CapRevokeRequest) -> CapRevokeResponse:
     return CapRevokeResponse(token=revocation, ways=ways)
 
 
-@behavior("/dms/cap/waive", request=CapWaiveRequest, response=CapTokensResponse, changes=True)
+@behavior(
+    "/dms/cap/waive",
+    request=CapWaiveRequest,
+    response=CapTokensResponse,
+    changes=True,
+    audit="give up [token {ID}|tokens]",
+)
 def cap_waive(call: Call, request: CapWaiveRequest) -> CapTokensResponse:
     """Give up a token that the invoker holds here, with every token that rests on it; other sites are told.
 
@@ -279,7 +333,13 @@ def cap_waive(call: Call, request: CapWaiveRequest) -> CapTokensResponse:
     return CapTokensResponse(token=TokenList(waive_own(call.invoker, request.id, request.key)).document())
 
 
-@behavior("/dms/cap/renew", request=CapRevokeRequest, response=CapTokensResponse, changes=True)
+@behavior(
+    "/dms/cap/renew",
+    request=CapRevokeRequest,
+    response=CapTokensResponse,
+    changes=True,
+    audit="renew [token {ID}|a token]",
+)
 def cap_renew(call: Call, request: CapRevokeRequest) -> CapTokensResponse:
     """Renew a token that was issued here, for as long as it was given. The earlier token is valid until it expires."""
     row = token_row(request.id, request.key)
@@ -390,6 +450,7 @@ class RevokeBroadcastResponse(Message):
     response=RevokeBroadcastResponse,
     changes=True,
     topic=REVOCATION,
+    audit="report revocations",
 )
 def revoke_broadcast(call: Call, request: RevokeBroadcastRequest) -> RevokeBroadcastResponse:
     """Accept revocations: the revoked tokens are invalid at once, and this site tells other sites."""

@@ -149,7 +149,13 @@ def given(paths: Iterable[str]) -> list[Given]:
     return [Given(path=path, words=invitations.words_of(path)) for path in paths]
 
 
-@behavior("/dms/node/peers/invite", request=InviteRequest, response=InviteResponse, changes=True)
+@behavior(
+    "/dms/node/peers/invite",
+    request=InviteRequest,
+    response=InviteResponse,
+    changes=True,
+    audit="invite a site[: {Note}]",
+)
 def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
     """Create a link with which one other site joins this one; it says what each site may do on the other."""
     row, link = joining.invite(
@@ -171,7 +177,13 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
     )
 
 
-@behavior("/dms/node/peers/invite/end", request=InviteEndRequest, response=InviteEndResponse, changes=True)
+@behavior(
+    "/dms/node/peers/invite/end",
+    request=InviteEndRequest,
+    response=InviteEndResponse,
+    changes=True,
+    audit="withdraw an invitation of a site",
+)
 def peers_invite_end(call: Call, request: InviteEndRequest) -> InviteEndResponse:
     """Withdraw an invitation that nobody has used."""
     row: Invitation | None = invitations_visible_to(call.invoker).filter(pk=request.id).first()
@@ -200,7 +212,13 @@ def peers_join_preview(call: Call, request: LinkRequest) -> PreviewResponse:
     return PreviewResponse(**_preview(joining.read(request.link)))
 
 
-@behavior("/dms/node/peers/join", request=LinkRequest, response=JoinResponse, changes=True)
+@behavior(
+    "/dms/node/peers/join",
+    request=LinkRequest,
+    response=JoinResponse,
+    changes=True,
+    audit="join another site",
+)
 def peers_join(call: Call, request: LinkRequest) -> JoinResponse:
     """Join the site that made a link; each site may then do on the other what the link says."""
     joined = joining.join(call, request.link)
@@ -212,14 +230,26 @@ def _clock(peer: Peer) -> str | None:
     return clock_words(peer.clock_offset_ms) or None
 
 
-@behavior("/dms/node/peers/accept", request=AcceptRequest, response=AcceptResponse, changes=True)
+@behavior(
+    "/dms/node/peers/accept",
+    request=AcceptRequest,
+    response=AcceptResponse,
+    changes=True,
+    audit="join this site",
+)
 def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
     """Accept the site that uses an invitation of this one; only the key in the link may call this."""
     token: Token = joining.accept(call, request.record, request.token, request.proof)
     return AcceptResponse(record=own_record().document(), token=TokenList((token,)).document())
 
 
-@behavior("/dms/node/peers/end", request=PeerEndRequest, response=PeerEndResponse, changes=True)
+@behavior(
+    "/dms/node/peers/end",
+    request=PeerEndRequest,
+    response=PeerEndResponse,
+    changes=True,
+    audit="end the agreement with {DID:site}",
+)
 def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
     """End the agreement with another site: its tokens are revoked at once, and it is no longer known here."""
     peer = peers_visible_to(call.invoker).filter(did=request.did).first()

@@ -77,7 +77,13 @@ def known(name: str) -> Peer:
     )
 
 
-@behavior("/dms/node/peers/block", request=BlockRequest, response=BlockResponse, changes=True)
+@behavior(
+    "/dms/node/peers/block",
+    request=BlockRequest,
+    response=BlockResponse,
+    changes=True,
+    audit="block {DID:site}[: {Reason}]",
+)
 def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
     """Block a site: its messages are refused with the given reason, and this site sends it none."""
     peer = known(request.did)
@@ -85,7 +91,13 @@ def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
     return BlockResponse(did=peer.did, blocked=True, ways=ways_past_block(peer.did))
 
 
-@behavior("/dms/node/peers/unblock", request=UnblockRequest, response=BlockResponse, changes=True)
+@behavior(
+    "/dms/node/peers/unblock",
+    request=UnblockRequest,
+    response=BlockResponse,
+    changes=True,
+    audit="unblock {DID:site}",
+)
 def peers_unblock(call: Call, request: UnblockRequest) -> BlockResponse:
     """Unblock a site: it may do again what it was granted."""
     peer = known(request.did)
@@ -129,14 +141,26 @@ def _one(pk: int) -> Outgoing:
     return row
 
 
-@behavior("/dms/node/peers/outgoing/again", request=OneOutgoing, response=Done, changes=True)
+@behavior(
+    "/dms/node/peers/outgoing/again",
+    request=OneOutgoing,
+    response=Done,
+    changes=True,
+    audit="send a message again",
+)
 def peers_outgoing_again(call: Call, request: OneOutgoing) -> Done:
     """Send a message again now, whether it was given up or waits for its next try."""
     outgoing.resend(_one(request.id))
     return Done()
 
 
-@behavior("/dms/node/peers/outgoing/discard", request=OneOutgoing, response=Done, changes=True)
+@behavior(
+    "/dms/node/peers/outgoing/discard",
+    request=OneOutgoing,
+    response=Done,
+    changes=True,
+    audit="discard a message",
+)
 def peers_outgoing_discard(call: Call, request: OneOutgoing) -> Done:
     """Delete a message that has not arrived, so that it is not sent again."""
     outgoing.discard(_one(request.id))

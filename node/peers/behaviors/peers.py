@@ -259,7 +259,13 @@ def peers_score(call: Call, request: Empty) -> PeerScoreResponse:
     return PeerScoreResponse(score=network_view.table("score", {}))
 
 
-@behavior("/dms/node/peers/connect", request=ConnectRequest, response=ConnectResponse, changes=True)
+@behavior(
+    "/dms/node/peers/connect",
+    request=ConnectRequest,
+    response=ConnectResponse,
+    changes=True,
+    audit="connect to the site {Address}",
+)
 def peers_connect(call: Call, request: ConnectRequest) -> ConnectResponse:
     """Connect to a site by its address, DID or peer id, and make it known here if it allows that."""
     try:
@@ -297,7 +303,13 @@ def peers_ping(call: Call, request: PingRequest) -> PingResponse:
     )
 
 
-@behavior("/dms/node/peers/invoke", request=InvokeRequest, response=InvokeResponse, changes=True)
+@behavior(
+    "/dms/node/peers/invoke",
+    request=InvokeRequest,
+    response=InvokeResponse,
+    changes=True,
+    audit="call {Behavior} at another site",
+)
 def peers_invoke(call: Call, request: InvokeRequest) -> InvokeResponse:
     """Invoke a behavior of another site as this site's node, and return the answer."""
     to = sending.destination(request.dest)
@@ -307,7 +319,13 @@ def peers_invoke(call: Call, request: InvokeRequest) -> InvokeResponse:
     )
 
 
-@behavior("/dms/node/peers/deliver", request=DeliverRequest, response=DeliverResponse, changes=True)
+@behavior(
+    "/dms/node/peers/deliver",
+    request=DeliverRequest,
+    response=DeliverResponse,
+    changes=True,
+    audit="deliver a message to another site",
+)
 def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
     """Deliver an envelope that is already signed to another site, and return the answer unchanged."""
     data = request.envelope.encode()
@@ -323,7 +341,13 @@ def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
         raise Unreachable("http", f"{address} does not answer like a DMS site", address=address) from None
 
 
-@behavior("/dms/node/peers/broadcast", request=BroadcastRequest, response=BroadcastResponse, changes=True)
+@behavior(
+    "/dms/node/peers/broadcast",
+    request=BroadcastRequest,
+    response=BroadcastResponse,
+    changes=True,
+    audit="send {Behavior} to all known sites",
+)
 def peers_broadcast(call: Call, request: BroadcastRequest) -> BroadcastResponse:
     """Send a broadcast as this site's node to every known site, and return their answers."""
     replies = broadcasts.broadcast(

@@ -22,7 +22,7 @@ from capabilities.token.rules.tokens import TokenList, issue
 from deployments.models import Deployment
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.cli.main import run
-from dmsweb.pages.sentences import PHRASES, Part, sentence
+from dmsweb.pages.sentences import Part, sentence
 from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node
@@ -349,10 +349,10 @@ def test_an_entry_of_an_earlier_release_stays_as_it_is(people):
 
 
 def test_every_behavior_that_changes_something_has_a_sentence():
-    assert {entry.path for entry in REGISTRY if entry.changes} <= PHRASES.keys()
+    assert [entry.path for entry in REGISTRY if entry.changes and not entry.audit] == []
     for entry in REGISTRY:
         members = {field.alias or name for name, field in entry.request.model_fields.items()}
-        phrase = str(PHRASES.get(entry.path, ""))
+        phrase = str(entry.audit)
         assert set(re.findall(r"{(\w+)", phrase)) <= members | {"id", "Context"}, entry.path
 
 

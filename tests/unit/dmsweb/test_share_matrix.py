@@ -22,7 +22,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
-from deployments.rules.sharing import PATHS, Level
+from deployments.rules.sharing import Level
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create
@@ -279,9 +279,9 @@ def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: Things, 
 
 def test_lines_and_levels_name_only_what_exists() -> None:
     assert SHARED.keys() - BEHAVIORS.keys() - ROUTES.keys() == set()
-    assert PATHS[Level.MANAGE] - SHARED.keys() == set()
+    assert {entry.path for entry in REGISTRY if entry.share} - SHARED.keys() == set()
 
 
 def test_a_new_behavior_joins_no_level() -> None:
-    below = [f"{path}/new" for path in PATHS[Level.MANAGE]]
+    below = [f"{path}/new" for path in {entry.path for entry in REGISTRY if entry.share}]
     assert [path for path in ("/dms/node/new", *below) for level in Level if level.covers(path)] == []
