@@ -30,7 +30,7 @@ from deployments.models import (
 from deployments.notice.watching import look_note
 from deployments.open.selectors import Publication, publications
 from deployments.price.services import total_of
-from deployments.queue.services.queue import Place, standing
+from deployments.queue.services.queue import Position, standing
 from deployments.rules import states
 from deployments.selectors import (
     deployment_get,
@@ -134,10 +134,10 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         return SiteNames()
 
     @cached_property
-    def _places(self) -> dict[str, Place | None]:
+    def _places(self) -> dict[str, Position | None]:
         return {}
 
-    def _place(self, row: Deployment) -> Place | None:
+    def _place(self, row: Deployment) -> Position | None:
         if row.queued_at is None:
             return None
         if row.pk not in self._places:

@@ -21,7 +21,7 @@ from deployments.models import Deployment
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.remote.services.parts import own_hosts
 from deployments.rules.states import AllocationStatus
-from deployments.subnet.manifest import Seated, subnet_of
+from deployments.subnet.manifest import Addressed, subnet_of
 from node.actors.rules.handle import Handle
 from node.models import Node
 
@@ -44,7 +44,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
     providers = _nodes({deployment.orchestrator_id, *(row.node_id for row in rows)})
     allocations: dict[str, Any] = {}
     nodes: dict[str, Any] = {}
-    seated = []
+    addressed = []
     for row in rows:
         node = standbys[row.ensemble_node][row.round] if row.spare else row.ensemble_node
         key, provider = manifest_key(node, row.name), providers[row.node_id]
@@ -65,7 +65,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
             is_standby=row.spare,
         )
         if not row.spare:
-            seated.append(Seated(key, row.name, row.dns_name, provider.peer_id, row.priv_addr))
+            addressed.append(Addressed(key, row.name, row.dns_name, provider.peer_id, row.priv_addr))
         # All allocations of an ensemble node run on the same node.
         if node not in nodes:
             nodes[node] = node_manifest(
@@ -85,7 +85,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
         allocations=allocations,
         nodes=nodes,
         contracts=deployment.ensemble["V1"].get("contracts") or {},
-        subnet=subnet_of(deployment, seated),
+        subnet=subnet_of(deployment, addressed),
         metadata=deployment.metadata,
     )
 

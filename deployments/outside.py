@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class LogChunk:
     """Some pieces of a log, and whether the log ends right after them."""
 
     pieces: list[Piece]
@@ -50,7 +50,7 @@ class LogSource(Protocol):
 
     def part(
         self, allocation_id: str, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
-    ) -> Part:
+    ) -> LogChunk:
         """Return the next pieces of the log of an allocation on this site, and move the cursor behind them.
 
         With `follow`, wait up to `wait_s` for the first piece.

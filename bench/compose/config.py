@@ -23,7 +23,7 @@ from deployments.ensemble.problems import Problem
 from deployments.ensemble.workload.forms import SIZES
 from deployments.translate import Translation, translate
 from dmsweb.cli.files.compose import contents, lister, reader
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 TIMEOUT_S, MEMORY_BYTES = 30, 1 << 30
 # Compose would fetch a file that `include` or `extends` names by its address.
@@ -139,7 +139,7 @@ def _relative(config: str, folder: Path) -> str:
     return config.replace(str(folder.parent), "..")
 
 
-class _Inside(Luggage):
+class _Inside(Uploads):
     """Finds only what lies in the project's folder. The cases name folders of the machine too."""
 
     def holds(self, name: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 from deployments.translate.ports import read_ports
 from deployments.translate.project.read import Project
 from deployments.translate.project.variables import DOTENV, variables_of
@@ -43,7 +43,7 @@ def published(file: Path) -> dict[str, tuple[str, int, str]]:
     environ = variables_of([] if dotenv is None else [(DOTENV, dotenv)], os.environ, notes)
     model = Project(notes, beside).model([("", file.read_bytes())], environ)
     assert model is not None, notes.errors
-    services = Part(notes, "", model.tree).part("services")
+    services = Section(notes, "", model.tree).part("services")
     found = {}
     for name in services.node.items if services else ():
         service = services and services.part(name)

@@ -378,8 +378,8 @@ class Numbers(BidNumbers):
     image_build_s: float = 3_600.0  # for the build of an image on its node
     image_failure_kept_s: float = 86_400.0  # for the reason of a pull that failed
     executors_check_s: float = 30.0
-    firewall_keep_s: float = 2.0  # the watchman compares the table with its rules so often
-    firewall_answer_s: float = 20.0  # for a command to the watchman
+    firewall_keep_s: float = 2.0  # the watchdog compares the table with its rules so often
+    firewall_answer_s: float = 20.0  # for a command to the watchdog
     firewall_look_s: float = 5.0
     firewall_proof_s: float = 1_800.0
     firewall_retry_s: float = 60.0  # between two proofs of a firewall that does not hold

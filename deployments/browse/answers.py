@@ -11,7 +11,7 @@ from django.utils.http import content_disposition_header, http_date
 
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.logs import Followed
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.formats.archives import sifted
 from deployments.rules.browsing import PICTURE_MAX_BYTES, path_checked, picture
 from deployments.sharing.checks import CheckedStream
@@ -20,7 +20,7 @@ ALONE = "default-src 'none'; sandbox"
 NOT_A_FILE = "not_a_file"
 
 
-def download(place: Place, path: str) -> HttpResponseBase:
+def download(place: Browsed, path: str) -> HttpResponseBase:
     """Return a file to save, or a folder as a tar archive."""
     path = path_checked(path)
     try:
@@ -42,7 +42,7 @@ def download(place: Place, path: str) -> HttpResponseBase:
     return _answer(place, harmless(), "application/x-tar", f"{name}.tar")
 
 
-def shown(place: Place, path: str) -> HttpResponseBase:
+def shown(place: Browsed, path: str) -> HttpResponseBase:
     """Return a picture for a page. Raise Refusal if the file is none."""
     told, chunks = place.begin("read", path_checked(path), 0, 0)
     first = next(chunks, b"")
@@ -62,7 +62,7 @@ def shown(place: Place, path: str) -> HttpResponseBase:
 
 
 def _answer(
-    place: Place, chunks: Iterator[bytes], kind: str, name: str, size: int | None = None
+    place: Browsed, chunks: Iterator[bytes], kind: str, name: str, size: int | None = None
 ) -> HttpResponseBase:
     """Stream the chunks. A browser saves them under `name`; without a name it may show them."""
     response = CheckedStream(Followed(chunks, threading.Event()), check=place.refused, content_type=kind)

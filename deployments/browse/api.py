@@ -17,7 +17,7 @@ from rest_framework.response import Response
 
 from capabilities.rules.refusal import Refusal
 from deployments.browse.answers import download, shown
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.rules.browsing import ENTRIES_MAX
 
 PATH = OpenApiParameter("path", str, description="The path of a file or folder; default: `/`.")
@@ -40,7 +40,7 @@ class Bytes(BaseParser):
 class FilesMixin:
     """Adds `files/` and `files/content/` to the resource of something with files."""
 
-    def files_of(self, request: Request, pk: str) -> Place:
+    def files_of(self, request: Request, pk: str) -> Browsed:
         """Return the files of a row. Raise Refusal if the caller may not work on them."""
         raise NotImplementedError
 

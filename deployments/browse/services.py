@@ -31,7 +31,7 @@ SEEN_S = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class Browsed:
     """The files of an allocation or of a volume, and who works on them."""
 
     allocation: Allocation | None = None

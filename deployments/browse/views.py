@@ -17,7 +17,7 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.rules.browsing import CHANGING, SHOWN_BYTES, path_checked, picture, table, text
 from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.pages.requests import demand, refusals_told
@@ -34,7 +34,7 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     identity = identity_of(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     demand_on_volume(identity, volume, FILES)
-    place = Place(volume=volume, identity=identity, source="web", remote_addr=address_of(request))
+    place = Browsed(volume=volume, identity=identity, source="web", remote_addr=address_of(request))
     return files_page(
         request,
         place,
@@ -49,7 +49,7 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     )
 
 
-def files_page(request: HttpRequest, place: Place, template: str, **context: Any) -> HttpResponse:
+def files_page(request: HttpRequest, place: Browsed, template: str, **context: Any) -> HttpResponse:
     """Show the folder or file that the request names in a place. A POST changes the folder."""
     path = "/" + path_checked(request.GET.get("path", "/")).strip("/")
     if request.method == "POST":
@@ -96,7 +96,7 @@ def _entry(one: dict[str, Any], base: str, content: str) -> dict[str, Any]:
     }
 
 
-def _preview(place: Place, path: str, size: int) -> dict[str, Any]:
+def _preview(place: Browsed, path: str, size: int) -> dict[str, Any]:
     """Return what a page shows of a file: a picture, a table or a text."""
     _, chunks = place.begin("read", path, 0, SHOWN_BYTES)
     begin = b"".join(chunks)
@@ -108,7 +108,7 @@ def _preview(place: Place, path: str, size: int) -> dict[str, Any]:
     return {"table": table(told, path), "text": told, "cut": len(begin) < size}
 
 
-def _changed(request: HttpRequest, place: Place, path: str) -> HttpResponse:
+def _changed(request: HttpRequest, place: Browsed, path: str) -> HttpResponse:
     """Delete an entry of the folder, or make a folder in it."""
     act, name = request.POST.get("act", ""), request.POST.get("name", "")
     with refusals_told(request):

@@ -144,7 +144,7 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
             said = f"all networks of allocation {port.allocation} are internal, so no public port reaches it"
             report.error(path, mark, said, "add a network that is not internal, or leave the port out")
         first = listeners.add(port.public, port.protocol, port.address, index)
-        if first != index and not _one_front(ensemble, port, node.ports[first]):
+        if first != index and not _one_balancer(ensemble, port, node.ports[first]):
             report.error(
                 join(path, "public"),
                 mark,
@@ -153,10 +153,10 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
             )
 
 
-def _one_front(ensemble: Ensemble, port: PortSpec, other: PortSpec) -> bool:
-    """Say whether two copies of a service name the same port of their front."""
+def _one_balancer(ensemble: Ensemble, port: PortSpec, other: PortSpec) -> bool:
+    """Say whether two copies of a service name the same port of their load balancer."""
     specs = [ensemble.allocations.get(one.allocation) for one in (port, other)]
-    services = {spec.service if spec and spec.fronted else None for spec in specs}
+    services = {spec.service if spec and spec.balanced else None for spec in specs}
     same = port != other and port == replace(other, allocation=port.allocation)
     return same and len(services) == 1 and None not in services
 

@@ -71,7 +71,7 @@ def names_adopted(ensemble: Ensemble, running: Ensemble) -> Ensemble:
         if not had or not all(one.name == service or _NUMBER.search(one.name) for one in (first, had[0])):
             continue
         if first.name == had[0].name:
-            # It keeps its front, which may hold a public port.
+            # It keeps its load balancer, which may hold a public port.
             adopted[first.name] = [replace(first, copy_of=first.copy_of or had[0].copy_of)]
         elif had[0].name not in ensemble.allocations and first.name not in running.allocations:
             adopted[first.name] = [copy_named(first, had[0].name)]
@@ -144,11 +144,11 @@ def copy_named(spec: AllocationSpec, name: str) -> AllocationSpec:
 
 
 def ports_apart(ports: Iterable[PortSpec], specs: Mapping[str, AllocationSpec]) -> tuple[PortSpec, ...]:
-    """Return the ports of a node. Of the copies without a front, the first gets a fixed port, the others any."""
+    """Return the ports of a node. Without a load balancer, the first copy gets a fixed port, the others any."""
     seen, found = set(), []
     for port in ports:
         key = replace(port, allocation="")
-        found.append(port if key not in seen or specs[port.allocation].fronted else replace(port, public=0))
+        found.append(port if key not in seen or specs[port.allocation].balanced else replace(port, public=0))
         seen.add(key)
     return tuple(found)
 

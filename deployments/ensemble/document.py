@@ -338,8 +338,8 @@ def _node_of(name: str, body: Mapping[str, Any]) -> model.NodeSpec:
         allocations=tuple(body["allocations"]),
         ports=tuple(_port_of(port) for port in body.get("ports", ())),
         location=model.LocationSpec(
-            tuple(model.Place(**item) for item in place.get("accept", ())),
-            tuple(model.Place(**item) for item in place.get("reject", ())),
+            tuple(model.LocationRule(**item) for item in place.get("accept", ())),
+            tuple(model.LocationRule(**item) for item in place.get("reject", ())),
         )
         if place
         else None,

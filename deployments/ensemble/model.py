@@ -258,8 +258,8 @@ class AllocationSpec:
         return self.copy_of or self.name
 
     @property
-    def fronted(self) -> bool:
-        """Whether a front holds its names and public ports, so that they can change hands without a gap."""
+    def balanced(self) -> bool:
+        """Whether a load balancer holds its names and public ports, so that they can change hands without a gap."""
         asked = bool(self.copy_of) or (self.update is not None and self.update.order == START_FIRST)
         own_address = self.in_ensemble_network and self.workload.network_mode != HOST
         return asked and own_address and self.executor == "docker" and self.type == AllocationType.SERVICE
@@ -301,7 +301,7 @@ class PortSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class LocationRule:
     """One accepted or rejected location. An empty field matches any."""
 
     continent: str
@@ -315,8 +315,8 @@ class Place:
 class LocationSpec:
     """The locations where an ensemble node may be, and where it may not."""
 
-    accept: tuple[Place, ...] = ()
-    reject: tuple[Place, ...] = ()
+    accept: tuple[LocationRule, ...] = ()
+    reject: tuple[LocationRule, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

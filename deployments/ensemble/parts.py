@@ -73,8 +73,8 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
 def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
 
-    Releases before 0.3 keep neither containers nor unnamed volumes, and have no fronts. They follow `depends_on`
-    alone, and get no ensemble whose `wait_for` is known to let something start sooner.
+    Releases before 0.3 keep neither containers nor unnamed volumes, and have no load balancers. They follow
+    `depends_on` alone, and get no ensemble whose `wait_for` is known to let something start sooner.
 
     Release 0.1 treats every end of a service as a failure and would restart a service that has succeeded again and
     again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy

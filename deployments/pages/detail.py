@@ -34,7 +34,7 @@ from deployments.pages.sites import (
     parts_of,
 )
 from deployments.price.services import total_of
-from deployments.queue.services.queue import Place, standing
+from deployments.queue.services.queue import Position, standing
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import warnings_of
@@ -246,7 +246,7 @@ class DeploymentPage:
         return f"{running} of {total}" if self.deployment.status == states.PROVISIONING and total > 1 else ""
 
     @cached_property
-    def queue(self) -> Place | None:
+    def queue(self) -> Position | None:
         """Its place in the queue."""
         return standing([self.deployment]).get(self.deployment.pk)
 

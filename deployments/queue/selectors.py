@@ -11,7 +11,7 @@ from capabilities.services import sees_all
 from deployments.models import Deployment
 from deployments.queue.rules.fairness import used_of_entitlement
 from deployments.queue.services.fairness import Key, capacity, groups_of, held_now, key_of
-from deployments.queue.services.queue import Place, standing
+from deployments.queue.services.queue import Position, standing
 from deployments.rules.reasons import QUEUED
 from deployments.selectors import in_queue, visible_to
 
@@ -20,7 +20,7 @@ from deployments.selectors import in_queue, visible_to
 class Entry:
     """A deployment in the queue; None for one that the reader may not see."""
 
-    place: Place
+    place: Position
     since: datetime
     deployment: Deployment | None
 

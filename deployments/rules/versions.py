@@ -63,7 +63,7 @@ class Wanted:
             "only one instance can have its MAC address": bool(workload.mac_address),
             "only one instance can have its fixed address": any(one.address for one in workload.attachments),
             "it uses the machine's network": workload.network_mode == HOST,
-            "only one instance can hold its public port": self.public and not spec.fronted,
+            "only one instance can hold its public port": self.public and not spec.balanced,
         }
         # The owner may know that two instances get along with these.
         likely = {
@@ -161,8 +161,8 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.peer if spec.type == AllocationType.SERVICE else "",
         node.redeploys,  # only a new instance gets a lease
         node.location and asdict(node.location),
-        # A container cannot hand its port to a front. Unless the number is fixed, the front gets another one.
-        spec.fronted and any(port.public for port in node.ports_by_allocation.get(name, ())),
+        # A container cannot hand its port to a load balancer. Unless the number is fixed, that gets another one.
+        spec.balanced and any(port.public for port in node.ports_by_allocation.get(name, ())),
         content_of(spec),
         spec.revision,
         ensemble.egress,  # its machine may have no firewall

@@ -16,7 +16,7 @@ from deployments.version.selectors import readable
 
 
 @dataclass(frozen=True, slots=True)
-class Seated:
+class Addressed:
     """An allocation with its manifest key, the peer id of its node, and its address if it has one yet."""
 
     key: str
@@ -26,7 +26,7 @@ class Seated:
     address: str
 
 
-def subnet_of(deployment: Deployment, allocations: Sequence[Seated]) -> dict[str, Any]:
+def subnet_of(deployment: Deployment, allocations: Sequence[Addressed]) -> dict[str, Any]:
     """Return the manifest. With several networks, `cidr` is the usual one, or else that of the first allocation."""
     row = (
         Subnet.objects.filter(pk=deployment.pk).only("plan", "troubles").first()
@@ -64,7 +64,7 @@ def _peers(plan: Plan) -> dict[str, str]:
 
 
 def _range(
-    deployment: Deployment, plan: Plan | None, inside: Sequence[Seated]
+    deployment: Deployment, plan: Plan | None, inside: Sequence[Addressed]
 ) -> tuple[IPv4Network | None, str]:
     """Return the subnet and its gateway; nothing if only the node knows them."""
     ensemble = readable(deployment.version_id)

@@ -9,13 +9,13 @@ from capabilities.rules.product import DMS
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.problems import Problem
 from deployments.rules.confinement import allowances_missing
-from deployments.translate.notes import Part, Translation
+from deployments.translate.notes import Section, Translation
 from node.allowance.rules import Way, covers
 
 ALLOW = f"{DMS} allow "
 
 
-def to_allow(service: Part, key: str, allowance: str) -> None:
+def to_allow(service: Section, key: str, allowance: str) -> None:
     """Note that a member needs an allowance."""
     service.lost(key, f"{key} is kept, but the node's owner must allow it", f"{ALLOW}{allowance}")
 

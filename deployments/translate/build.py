@@ -15,7 +15,7 @@ from deployments.formats.entries import FILE, FOLDER
 from deployments.formats.repository import is_address
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 from deployments.translate.sizing import shared_memory
 from deployments.translate.storage.files import Carried
 from node.image.rules import full_name
@@ -38,12 +38,14 @@ WHY: Final = {
 }
 
 
-def read_build(service: Part, image: str, carried: Carried, environ: Variables[str, str]) -> dict[str, Any]:
+def read_build(
+    service: Section, image: str, carried: Carried, environ: Variables[str, str]
+) -> dict[str, Any]:
     """Return how the node makes the image; nothing if the folder cannot travel, which is noted."""
     node = service.take(BUILD)
     if node is None:
         return {}
-    build = Part(
+    build = Section(
         service.notes, service.at(BUILD), node if isinstance(node, Mapping) else Mapping({}, node.mark, {})
     )
     context = (node.text if isinstance(node, Scalar) else build.text(CONTEXT)) or "."
@@ -103,13 +105,13 @@ def share_builds(executions: Iterable[dict[str, Any]]) -> None:
             one[BUILD] = build
 
 
-def _secrets(build: Part, carried: Carried) -> list[dict[str, str]]:
+def _secrets(build: Section, carried: Carried) -> list[dict[str, str]]:
     """Return the secrets that the Dockerfile can mount. Their `target` is their id there."""
     found: dict[str, dict[str, str]] = {}
     for path, row in build.rows(SECRETS):
         name = target = row.text if isinstance(row, Scalar) else ""
         if isinstance(row, Mapping):
-            one = Part(build.notes, path, row)
+            one = Section(build.notes, path, row)
             name, target = one.text("source"), one.text("target") or one.text("source")
             one.rest(why=dict.fromkeys(("uid", "gid", "mode"), "the Dockerfile says this, in `RUN --mount`"))
         value = carried.shared.get((SECRETS, name)) or {}
@@ -126,7 +128,7 @@ def _secrets(build: Part, carried: Carried) -> list[dict[str, str]]:
     return list(found.values())
 
 
-def _lacking(build: Part, context: str, carried: Carried) -> str:
+def _lacking(build: Section, context: str, carried: Carried) -> str:
     """Say what a build lacks on this machine; an empty text if its folder and its Dockerfile are there."""
     if carried.kind(context) != FOLDER:
         return f"there is no folder {context[:80]}"
@@ -136,7 +138,7 @@ def _lacking(build: Part, context: str, carried: Carried) -> str:
     return "" if carried.kind(place) == FILE else f"there is no file {place[:80]}"
 
 
-def _dockerfile(build: Part, context: str, carried: Carried) -> dict[str, str]:
+def _dockerfile(build: Section, context: str, carried: Carried) -> dict[str, str]:
     if text := build.text("dockerfile_inline"):
         return {"dockerfile_inline": text}
     path = build.text("dockerfile")
@@ -156,7 +158,7 @@ def _dockerfile(build: Part, context: str, carried: Carried) -> dict[str, str]:
     return {"dockerfile": inside} if path else {}
 
 
-def _pairs(build: Part, key: str, environ: Variables[str, str], between: str = "=") -> dict[str, str]:
+def _pairs(build: Section, key: str, environ: Variables[str, str], between: str = "=") -> dict[str, str]:
     """Return a map, or a list of NAME=VALUE. A name without a value has that of the environment."""
     node = build.node.items.get(key)
     found: dict[str, str] = {}

@@ -28,7 +28,7 @@ from deployments.translate.notes import (
     Files,
     Folders,
     Notes,
-    Part,
+    Section,
     Translation,
     no_files,
     no_folders,
@@ -142,7 +142,7 @@ def _translated(
     profiles: frozenset[str],
     numbers: Numbers,
 ) -> Translation:
-    top, variables, plain = Part(notes, "", model.tree), model.variables, model.name.plain
+    top, variables, plain = Section(notes, "", model.tree), model.variables, model.name.plain
     sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
@@ -222,7 +222,7 @@ def _refused(notes: Notes, errors: list[Problem]) -> Translation:
 
 
 def _services(
-    top: Part,
+    top: Section,
     sources: Sources,
     carried: Carried,
     contents: Contents,
@@ -263,7 +263,7 @@ def _services(
         if name not in wanted:
             notes.lost(path, mark, "its profile is not chosen: the service is left out", LEFT_OUT)
             continue
-        part = Part(notes, path, node)
+        part = Section(notes, path, node)
         places = networks.read(part)
         service = read_service(name, part, sources, carried, contents, variables)
         service.mark, service.depends_on = mark, before[name] | service.depends_on

@@ -10,11 +10,11 @@ from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.ensemble.workload.model import GRACE, GRACE_MAX_S, Workload
 from deployments.ensemble.workload.options import LIMITS
 from deployments.translate.allowed import to_allow
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 from deployments.translate.sizing import shared_memory
 
 
-def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]:
+def read_container(service: Section, label_files: dict[str, str]) -> dict[str, Any]:
     """Return the options in the form of the ensemble. `label_files` has the labels of `label_file`.
 
     In compose the image's own program is process 1 unless `init` is true, and some images insist on that.
@@ -43,7 +43,7 @@ def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]
     return found | _owners(service)
 
 
-def _as_written(service: Part) -> dict[str, str | list[str]]:
+def _as_written(service: Section) -> dict[str, str | list[str]]:
     """Return the members that a service and a workload have alike."""
     given: dict[str, str | list[str]] = {}
     for key, declared in Workload.members().items():
@@ -54,7 +54,7 @@ def _as_written(service: Part) -> dict[str, str | list[str]]:
     return {key: value for key, value in given.items() if value}
 
 
-def _owners(service: Part) -> dict[str, Any]:
+def _owners(service: Section) -> dict[str, Any]:
     """Return the options that the node's owner must allow, and note them."""
     found: dict[str, Any] = {}
     if devices := [text for path, row in service.rows("devices") if (text := _device(service, path, row))]:
@@ -79,10 +79,10 @@ def _owners(service: Part) -> dict[str, Any]:
     return found
 
 
-def _device(service: Part, path: str, row: Tree) -> str:
+def _device(service: Section, path: str, row: Tree) -> str:
     """Return a device as `source:target:permissions`."""
     if isinstance(row, Mapping):
-        part = Part(service.notes, path, row)
+        part = Section(service.notes, path, row)
         texts = [part.text(key) for key in ("source", "target", "permissions")]
         part.rest()
         # A device that CDI names has no path.
@@ -90,7 +90,7 @@ def _device(service: Part, path: str, row: Tree) -> str:
     return row.text if isinstance(row, Scalar) else ""
 
 
-def _pairs(service: Part, key: str) -> dict[str, str]:
+def _pairs(service: Section, key: str) -> dict[str, str]:
     """Return a map, or a list of NAME=TEXT, as a map."""
     node = service.take(key)
     if isinstance(node, Mapping):
@@ -99,7 +99,7 @@ def _pairs(service: Part, key: str) -> dict[str, str]:
     return {name: text for name, _, text in texts}
 
 
-def _grace(service: Part, text: str) -> dict[str, str]:
+def _grace(service: Section, text: str) -> dict[str, str]:
     try:
         longer = units.duration_ns(text) > GRACE_MAX_S * 1e9
     except units.UnitFault as fault:
@@ -110,7 +110,7 @@ def _grace(service: Part, text: str) -> dict[str, str]:
     return {GRACE: f"{GRACE_MAX_S:g}s" if longer else text}
 
 
-def _ulimits(service: Part) -> dict[str, Any]:
+def _ulimits(service: Section) -> dict[str, Any]:
     limits = service.part("ulimits")
     found: dict[str, Any] = {}
     for name in limits.node.items if limits else ():
@@ -135,7 +135,7 @@ def _number(node: object) -> int | None:
         return None
 
 
-def _hosts(service: Part) -> list[str]:
+def _hosts(service: Section) -> list[str]:
     """Return NAME:ADDRESS for each address. A row may have several, and brackets around one of IPv6."""
     rows = (text.partition("=" if "=" in text else ":") for text in service.texts("extra_hosts"))
     return [f"{name}:{one.strip('[]')}" for name, _, addresses in rows for one in addresses.split(",")]

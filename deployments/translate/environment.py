@@ -7,13 +7,13 @@ from collections.abc import Mapping as Variables
 from deployments.ensemble.names import ENVIRONMENT
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 from deployments.translate.project.interpolation import layered
 from deployments.translate.project.read import Contents
 from deployments.translate.project.variables import read_variables
 
 
-def read_environment(service: Part, contents: Contents, environ: Variables[str, str]) -> list[str]:
+def read_environment(service: Section, contents: Contents, environ: Variables[str, str]) -> list[str]:
     """Return the `KEY=VALUE` entries of a service. `environment` overrides `env_file`."""
     given = _given(service)
     # Values in files may name the service's own variables, too. Those of the project come first.
@@ -43,7 +43,7 @@ def read_environment(service: Part, contents: Contents, environ: Variables[str, 
     return kept
 
 
-def read_label_files(service: Part, contents: Contents, environ: Variables[str, str]) -> dict[str, str]:
+def read_label_files(service: Section, contents: Contents, environ: Variables[str, str]) -> dict[str, str]:
     """Return the labels in the files of `label_file`, which are written as those of `env_file`."""
     found: dict[str, str] = {}
     for name in service.texts("label_file"):
@@ -54,7 +54,7 @@ def read_label_files(service: Part, contents: Contents, environ: Variables[str, 
     return found
 
 
-def _given(service: Part) -> list[tuple[str, str | None, str, Mark]]:
+def _given(service: Section) -> list[tuple[str, str | None, str, Mark]]:
     node = service.take("environment")
     path = service.at("environment")
     found: list[tuple[str, str | None, str, Mark]] = []
@@ -76,12 +76,12 @@ def _given(service: Part) -> list[tuple[str, str | None, str, Mark]]:
     return found
 
 
-def _of_files(service: Part, contents: Contents, environ: Variables[str, str]) -> dict[str, str]:
+def _of_files(service: Section, contents: Contents, environ: Variables[str, str]) -> dict[str, str]:
     found: dict[str, str] = {}
     for where, item in service.rows("env_file"):
         name, required, form = "", True, ""
         if isinstance(item, Mapping):
-            entry = Part(service.notes, where, item)
+            entry = Section(service.notes, where, item)
             name, required = entry.text("path"), entry.text("required").lower() != "false"
             form = entry.text("format")
             entry.rest()

@@ -19,7 +19,7 @@ from deployments.ensemble.text.tree import Scalar
 from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.formats.entries import PATH_MAX
 from deployments.translate.naming import Names
-from deployments.translate.notes import OWN, Notes, Part
+from deployments.translate.notes import OWN, Notes, Section
 from deployments.translate.storage.files import Carried
 from deployments.translate.storage.mounts import Sources
 from deployments.translate.storage.relative import is_file
@@ -32,7 +32,7 @@ _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class PlacementWish:
     """The `x-dms` of a service. `wishes` has the members `peer` and `location` for its ensemble node."""
 
     node: str = ""
@@ -52,7 +52,7 @@ class Whole:
     contracts: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
-def read_whole(top: Part) -> Whole:
+def read_whole(top: Section) -> Whole:
     """Return what a project says about all its services."""
     own = top.part(OWN)
     if own is None:
@@ -69,7 +69,7 @@ def read_whole(top: Part) -> Whole:
     return found
 
 
-def _contracts(own: Part) -> dict[str, dict[str, str]]:
+def _contracts(own: Section) -> dict[str, dict[str, str]]:
     found, named = {}, own.part("contracts")
     for name in named.node.items if named else ():
         if named and (contract := named.part(name)):
@@ -78,11 +78,11 @@ def _contracts(own: Part) -> dict[str, dict[str, str]]:
     return found
 
 
-def read_place(service: Part) -> Place:
+def read_place(service: Section) -> PlacementWish:
     """Return what a service says about its place."""
     own = service.part(OWN)
     if own is None:
-        return Place()
+        return PlacementWish()
     name = own.text("node")
     if name and not NODE_NAME.fullmatch(name):
         hint = "1 to 63 letters, digits, and inner - and _"
@@ -96,19 +96,19 @@ def read_place(service: Part) -> Place:
             own.notes.refuse(own.at(key), own.mark(key), f"only the whole project has `{key}`", hint)
     wishes = {"peer": own.text("peer"), "location": _location(own)}
     given = {key: value for key, value in wishes.items() if value}
-    found = Place(name, given, _switch(own, "spread"), _switch(own, "group"), _backup(own))
+    found = PlacementWish(name, given, _switch(own, "spread"), _switch(own, "group"), _backup(own))
     own.rest(known=_OF_SERVICE)
     return found
 
 
-def _switch(own: Part, key: str) -> bool:
+def _switch(own: Section, key: str) -> bool:
     text = own.text(key)
     if not own.true(key) and text.lower() not in ("", "false", "no", "off", "0"):
         own.notes.refuse(own.at(key), own.mark(key), f"{text[:40]!r} is no switch", "write true or false")
     return own.true(key)
 
 
-def _backup(own: Part) -> dict[str, object]:
+def _backup(own: Section) -> dict[str, object]:
     """Return the member `backup` of an allocation. A command that is one text runs in a shell."""
     backup = own.part("backup")
     if backup is None:
@@ -124,7 +124,7 @@ def _backup(own: Part) -> dict[str, object]:
     return {key: value for key, value in found.items() if value}
 
 
-def _location(own: Part) -> dict[str, list[dict[str, str]]]:
+def _location(own: Section) -> dict[str, list[dict[str, str]]]:
     location = own.part("location")
     if location is None:
         return {}
@@ -136,7 +136,7 @@ def _location(own: Part) -> dict[str, list[dict[str, str]]]:
                     path, row.mark, "a location is a map", "write `- {continent: EU, country: DE}`"
                 )
                 continue
-            one = Part(own.notes, path, row)
+            one = Section(own.notes, path, row)
             found.setdefault(key, []).append(
                 {name: one.text(name) for name in row.items if name in _OF_LOCATION}
             )
@@ -147,10 +147,10 @@ def _location(own: Part) -> dict[str, list[dict[str, str]]]:
 
 def places_of(
     services: Mapping[str, Map], sources: Sources, carried: Carried, *, spread: bool
-) -> dict[str, Place]:
+) -> dict[str, PlacementWish]:
     """Return the place of each service, with the name of its node. Profiles change no service's node."""
     # The faults are noted when the service is read.
-    parts = {name: Part(Notes(), join("services", name), node) for name, node in services.items()}
+    parts = {name: Section(Notes(), join("services", name), node) for name, node in services.items()}
     places = {name: read_place(part) for name, part in parts.items()}
     ties = _ties(parts, sources, carried) if spread else iter(())
     names = Names(Notes())
@@ -183,7 +183,7 @@ def _joined(names: Sequence[str], ties: Iterator[tuple[str, str]]) -> list[list[
     return list(found.values())
 
 
-def _ties(parts: Mapping[str, Part], sources: Sources, carried: Carried) -> Iterator[tuple[str, str]]:
+def _ties(parts: Mapping[str, Section], sources: Sources, carried: Carried) -> Iterator[tuple[str, str]]:
     """Yield the pairs of services that need one machine: they share a network, a volume or a written folder.
 
     A link under another name ties them, too, because only the engine of the linking container knows that name.

@@ -10,7 +10,7 @@ from deployments.ensemble.members.healthcheck import MAX_RETRIES, MAX_START_PERI
 from deployments.ensemble.model import KEEP
 from deployments.ensemble.text.tree import Scalar
 from deployments.translate import members
-from deployments.translate.notes import Part, words
+from deployments.translate.notes import Section, words
 
 # The default of compose, from which that of ensembles differs.
 COMPOSE_TIMEOUT_S = 30
@@ -22,7 +22,7 @@ _LONGEST_S = {
 }
 
 
-def read_health(service: Part) -> dict[str, Any] | None:
+def read_health(service: Section) -> dict[str, Any] | None:
     """Return the health check in the form of the ensemble, or None if the image's own one counts."""
     check = service.part("healthcheck")
     if check is None:
@@ -48,7 +48,7 @@ def read_health(service: Part) -> dict[str, Any] | None:
     return None if found == {"type": "image", "on_unhealthy": KEEP} else found
 
 
-def _command(check: Part) -> list[str] | None:
+def _command(check: Section) -> list[str] | None:
     """Return the words of the test, none if there is no check, or None if the image's own test counts."""
     test = check.take("test")
     if test is None:
@@ -75,7 +75,7 @@ def duration_ns(text: str) -> int | None:
         return None
 
 
-def _duration(check: Part, key: str) -> str:
+def _duration(check: Section, key: str) -> str:
     text = check.text(key)
     if text in ("", "0", "0s"):
         return ""

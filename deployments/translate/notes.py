@@ -73,7 +73,7 @@ class Notes:
     counted: Counter[limits.Limit] = field(default_factory=Counter)
     # The paths in `not_carried`, and the parts that have read each map, by the map's id.
     listed: set[str] = field(default_factory=set)
-    readers: dict[int, list[Part]] = field(default_factory=dict)
+    readers: dict[int, list[Section]] = field(default_factory=dict)
 
     def count(self, limit: limits.Limit, amount: int, path: str, mark: Mark) -> None:
         """Count what is about to be made or read."""
@@ -109,7 +109,7 @@ def _add(problems: list[Problem], problem: Problem) -> None:
 
 
 @dataclass(slots=True)
-class Part:
+class Section:
     """A map of the compose file at a path. `rest` notes the members that nobody has taken."""
 
     notes: Notes
@@ -149,13 +149,13 @@ class Part:
         """Return whether a member is switched on."""
         return self.text(key).lower() in ("true", "yes", "on", "1")
 
-    def part(self, key: str) -> Part | None:
+    def part(self, key: str) -> Section | None:
         """Return a member that is a map, or None if it is missing or no map."""
         node = self.take(key)
         if node is None:
             return None
         if isinstance(node, Mapping):
-            return Part(self.notes, self.at(key), node)
+            return Section(self.notes, self.at(key), node)
         self.lost(key, f"must be a map, not {kind(node)}")
         return None
 

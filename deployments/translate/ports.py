@@ -11,7 +11,7 @@ from deployments.ensemble import limits
 from deployments.ensemble.members.nodes import MAX_PORT
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 from node.machine.rules.binding import Listeners, address_of, written
 
 _SHORT = re.compile(
@@ -32,7 +32,7 @@ class Port:
     address: str = ""
 
 
-def read_ports(service: Part, copies: int = 1) -> list[Port]:
+def read_ports(service: Section, copies: int = 1) -> list[Port]:
     """Return the ports of a service, and note those that cannot be carried over."""
     entries = [_ports(service.notes, path, item, max(1, copies)) for path, item in service.rows("ports")]
     # Merged files may name one port twice, in different forms or as a part of a range.
@@ -45,7 +45,7 @@ def read_ports(service: Part, copies: int = 1) -> list[Port]:
 def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
     """Count the ports of one entry, and return them without making them yet."""
     if isinstance(item, Mapping):
-        part = Part(notes, path, item)
+        part = Section(notes, path, item)
         host, published = part.text("host_ip"), part.text("published")
         target, protocol = part.text("target"), part.text("protocol") or "tcp"
         part.rest()

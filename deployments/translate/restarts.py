@@ -9,7 +9,7 @@ from typing import Any
 from deployments.ensemble.members.lifetime import MAX_RESTARTS, MAX_RETRY
 from deployments.ensemble.model import MAY_COMPLETE
 from deployments.translate.health import duration_ns
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 
 _POLICY = re.compile(r"(no|always|unless-stopped|on-failure)(?::([0-9]{1,9}))?")
 _CONDITIONS = {"none": "no", "on-failure": "on-failure", "any": "always", "": "always"}
@@ -41,7 +41,7 @@ class Restarts:
         return {"retry": MAX_RETRY if self.max is None else min(self.max, MAX_RETRY)}
 
 
-def read_restarts(service: Part, deploy: Part | None) -> Restarts:
+def read_restarts(service: Section, deploy: Section | None) -> Restarts:
     """Return the policy. The one in `deploy` overrides `restart`, as in swarm."""
     found = Restarts()
     text = service.text("restart")
@@ -61,7 +61,7 @@ def read_restarts(service: Part, deploy: Part | None) -> Restarts:
     return found
 
 
-def _of_deploy(policy: Part, found: Restarts) -> None:
+def _of_deploy(policy: Section, found: Restarts) -> None:
     condition = policy.text("condition")
     if condition in _CONDITIONS:
         found.policy = _CONDITIONS[condition]

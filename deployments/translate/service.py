@@ -16,9 +16,9 @@ from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build
 from deployments.translate.container import read_container
 from deployments.translate.environment import read_environment, read_label_files
-from deployments.translate.grouping import Place, read_place
+from deployments.translate.grouping import PlacementWish, read_place
 from deployments.translate.health import read_health
-from deployments.translate.notes import OWN, Part
+from deployments.translate.notes import OWN, Section
 from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
@@ -57,7 +57,7 @@ class Service:
     volumes: list[dict[str, Any]]
     health: dict[str, Any] | None
     depends_on: dict[str, Wait]
-    place: Place
+    place: PlacementWish
     replicas: int
     updates: dict[str, dict[str, str]]
     # Further names by which others find it.
@@ -77,7 +77,7 @@ class Service:
 
 def read_service(
     name: str,
-    service: Part,
+    service: Section,
     sources: Sources,
     carried: Carried,
     contents: Contents,
@@ -121,7 +121,7 @@ def read_service(
 
 def _execution(
     name: str,
-    service: Part,
+    service: Section,
     project: str,
     carried: Carried,
     contents: Contents,
@@ -160,7 +160,7 @@ def _execution(
     return found
 
 
-def _image(name: str, service: Part, project: str) -> str:
+def _image(name: str, service: Section, project: str) -> str:
     image = service.text("image")
     if not image and service.node.items.get("build") is not None:
         # Compose gives this name to the image that it builds.
@@ -182,12 +182,12 @@ def _image(name: str, service: Part, project: str) -> str:
     return image
 
 
-def _links(service: Part) -> list[tuple[str, str]]:
+def _links(service: Section) -> list[tuple[str, str]]:
     pairs = (text.partition(":") for text in service.texts("links"))
     return [(other, name or other) for other, _, name in pairs]
 
 
-def _note_sharing(service: Part) -> None:
+def _note_sharing(service: Section) -> None:
     """Note the namespaces that the service cannot share with others, and the restarts."""
     for key in ("network_mode", "pid", "ipc"):
         text = service.text(key)
@@ -204,7 +204,7 @@ def _note_sharing(service: Part) -> None:
             service.lost(key, f"{text[:40]}: the default of the node's engine counts")
 
 
-def _replicas(service: Part, deploy: Part | None) -> int:
+def _replicas(service: Section, deploy: Section | None) -> int:
     found = 1
     for part, key in ((service, "scale"), (deploy, "replicas")):
         text = part.text(key) if part else ""
@@ -220,5 +220,5 @@ def _replicas(service: Part, deploy: Part | None) -> int:
     return found
 
 
-def _aliases(service: Part) -> list[str]:
+def _aliases(service: Section) -> list[str]:
     return [text for key in ("hostname", "container_name") if (text := service.text(key))]

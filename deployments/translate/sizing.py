@@ -11,7 +11,7 @@ from deployments.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
 from deployments.ensemble.model import OFFER
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.translate.health import duration_ns
-from deployments.translate.notes import Part, words
+from deployments.translate.notes import Section, words
 
 # The reservation where the compose file says nothing. As in compose, such a service may use all that there is.
 CPU_CORES: Final = "0.05"
@@ -40,7 +40,7 @@ class Sizing:
     pids: str = ""
 
 
-def read_sizing(service: Part, deploy: Part | None) -> Sizing:
+def read_sizing(service: Section, deploy: Section | None) -> Sizing:
     """Return what the service reserves, and what it may use at most."""
     resources = deploy.part("resources") if deploy else None
     limits = resources.part("limits") if resources else None
@@ -82,7 +82,7 @@ def read_sizing(service: Part, deploy: Part | None) -> Sizing:
     return found
 
 
-def _first(*places: tuple[Part | None, str, Any]) -> str:
+def _first(*places: tuple[Section | None, str, Any]) -> str:
     """Return the first amount that is set, and note later ones that differ from it as not carried over."""
     chosen = ""
     for part, key, read in places:
@@ -101,7 +101,7 @@ def _first(*places: tuple[Part | None, str, Any]) -> str:
     return chosen
 
 
-def _quota_cores(service: Part) -> str:
+def _quota_cores(service: Section) -> str:
     """Return the cores that a quota within a period means. A period is 100 ms unless the file says otherwise."""
     quota, period = (duration_us(service.text(key)) for key in ("cpu_quota", "cpu_period"))
     return _cores(str(quota / (period or 100_000))) or "" if quota else ""
@@ -126,7 +126,7 @@ def _cores(text: str) -> str | None:
     return f"{rounded.normalize():f}"
 
 
-def shared_memory(part: Part) -> dict[str, int]:
+def shared_memory(part: Section) -> dict[str, int]:
     """Return the member `shm_size` of a service or a build, in bytes."""
     text = part.text("shm_size")
     if amount := _bytes(text):
@@ -152,25 +152,25 @@ def _size(text: str) -> str | None:
     return f"{amount}B"
 
 
-def _devices(reserved: Part, found: Sizing) -> None:
+def _devices(reserved: Section, found: Sizing) -> None:
     for path, item in reserved.rows("devices"):
-        device = Part(reserved.notes, path, item) if isinstance(item, Mapping) else None
+        device = Section(reserved.notes, path, item) if isinstance(item, Mapping) else None
         if device is None:
             reserved.notes.lost(path, item.mark, "no device that can be read")
         else:
             _device(device, found)
 
 
-def _gpus_key(service: Part, found: Sizing) -> None:
+def _gpus_key(service: Section, found: Sizing) -> None:
     for path, item in service.rows("gpus"):
         if isinstance(item, Mapping):
-            _device(Part(service.notes, path, item), found, always=True)
+            _device(Section(service.notes, path, item), found, always=True)
         elif isinstance(item, Scalar):
             service.notes.lost(path, item.mark, "`all` GPUs: one is asked for", "list as many as it needs")
             found.gpus.append({})
 
 
-def _device(device: Part, found: Sizing, *, always: bool = False) -> None:
+def _device(device: Section, found: Sizing, *, always: bool = False) -> None:
     node = device.take("capabilities")
     kinds = words(node) if node is not None else None
     if not always and not set(kinds or ()) & {"gpu", "nvidia", "compute"}:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from deployments.ensemble.members.updates import ACTIONS, UPDATE
 from deployments.translate.emit import Noted
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 
 _MEMBERS = frozenset(UPDATE["properties"])
 
 
-def read_updates(deploy: Part | None) -> dict[str, dict[str, str]]:
+def read_updates(deploy: Section | None) -> dict[str, dict[str, str]]:
     """Return the members `update` and `rollback` of an allocation, as far as the service has them."""
     found: dict[str, dict[str, str]] = {}
     for key in ACTIONS:

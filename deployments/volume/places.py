@@ -38,7 +38,7 @@ ELSEWHERE: Final = "name another node with `peer`, or give the volume another na
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class VolumeHomes:
     """The existing volumes of one ensemble node. Each may have copies on several nodes, the last used one first."""
 
     spec: NodeSpec
@@ -111,12 +111,12 @@ def names_mounted(ensemble: Ensemble, node: str) -> set[str]:
 
 def places_of(
     owner: Identity, ensemble: Ensemble, called: str, key: str = "", predecessors: Collection[str] = ()
-) -> dict[str, Place]:
+) -> dict[str, VolumeHomes]:
     """Return the place of each ensemble node of the owner's deployment with the name `called` and the id `key`."""
     mounted = {name: names_mounted(ensemble, name) for name in ensemble.nodes}
     wanted = set().union(*mounted.values())
     if not wanted and called not in _with_unnamed_volumes(owner):
-        return {name: Place(spec, {}) for name, spec in ensemble.nodes.items()}
+        return {name: VolumeHomes(spec, {}) for name, spec in ensemble.nodes.items()}
     unnamed = Q(deployment_name=called, allocation_name__in=list(ensemble.allocations))
     if key:
         # Deployments of one name that run side by side have unnamed volumes of their own. A successor takes them over.
@@ -140,7 +140,7 @@ def places_of(
                 own = [row for row in listed if row.last_allocation.partition("_")[2].startswith(f"{name}.")]
                 own = own or _shared_before(key, name, listed)
                 copies[volume] = own or ([] if name in further else listed)
-        places[name] = Place(spec, {volume: listed for volume, listed in copies.items() if listed})
+        places[name] = VolumeHomes(spec, {volume: listed for volume, listed in copies.items() if listed})
     return places
 
 
@@ -197,7 +197,7 @@ def request_of(deployment: Deployment, ensemble: Ensemble, names: Sequence[str] 
     return _held(replace(Requested.of(ensemble, names), claimant=claimant_of(deployment)), held)
 
 
-def _held(asked: Requested, places: Mapping[str, Place]) -> Requested:
+def _held(asked: Requested, places: Mapping[str, VolumeHomes]) -> Requested:
     def at_home(node: RequestedNode) -> RequestedNode:
         place = places.get(node.name)
         if place is None or not place.copies:
@@ -221,7 +221,7 @@ def _held(asked: Requested, places: Mapping[str, Place]) -> Requested:
     return replace(asked, nodes=tuple(map(at_home, asked.nodes)))
 
 
-def _may_leave(deployment: Deployment, place: Place) -> bool:
+def _may_leave(deployment: Deployment, place: VolumeHomes) -> bool:
     """Say whether `failure_recovery: redeploy` takes an ensemble node away: its node is lost, or has declined it."""
     if not place.spec.redeploys or place.spec.peer or not place.copies:
         return False

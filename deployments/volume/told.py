@@ -11,7 +11,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from deployments.ensemble.model import Ensemble
 from deployments.outside import OUTSIDE
-from deployments.volume.places import Place, names_mounted, places_of
+from deployments.volume.places import VolumeHomes, names_mounted, places_of
 from deployments.volume.services import is_named
 from node.models import Volume
 
@@ -76,7 +76,7 @@ def names_there(owner: Identity) -> set[str]:
     return folders - {name for name, _ in rows} | {name for name, deleted in rows if not deleted}
 
 
-def _known(name: str, place: Place) -> Told:
+def _known(name: str, place: VolumeHomes) -> Told:
     last = place.copies[name][0]
     used = next((copy for copy in place.on(place.peer or last.node.peer_id) if copy.name == name), None)
     if used is None:

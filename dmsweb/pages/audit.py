@@ -22,7 +22,7 @@ from capabilities.selectors import audit_visible_to
 from capabilities.services import is_root
 from deployments.exec.services import ENDED, EXEC
 from deployments.models import Deployment
-from dmsweb.pages.sentences import Find, Part, sentence, session_sentence
+from dmsweb.pages.sentences import Find, Span, sentence, session_sentence
 from node.models import Node, Peer
 from node.pages.stored import SEARCH_MAX
 
@@ -68,16 +68,16 @@ def audit(request: HttpRequest) -> HttpResponse:
     return render(request, "pages/audit.html", context)
 
 
-def told(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list[Part]]:
+def told(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list[Span]]:
     """Return what each entry says that its caller did, with links to the things that still exist.
 
     `address` returns the address of a page.
     """
     wanted: set[tuple[str, str]] = set()
 
-    def note(kind: str, value: str) -> Part:
+    def note(kind: str, value: str) -> Span:
         wanted.add((kind, value))
-        return Part(value)
+        return Span(value)
 
     # Collect all names first, so that one query for each kind of thing is enough.
     listed = [(entry, _request(entry)) for entry in entries]
@@ -85,12 +85,12 @@ def told(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list
         _sentence(entry, request, note)
     found = _names_then(entry for entry, _ in listed) | _pages(wanted, address)
     return [
-        _sentence(entry, request, lambda kind, value: found.get((kind, value), Part(value)))
+        _sentence(entry, request, lambda kind, value: found.get((kind, value), Span(value)))
         for entry, request in listed
     ]
 
 
-def _sentence(entry: AuditEntry, request: dict[str, Any], find: Find) -> list[Part]:
+def _sentence(entry: AuditEntry, request: dict[str, Any], find: Find) -> list[Span]:
     if entry.path == EXEC and entry.reason.startswith(ENDED):
         return session_sentence(request, find)
     return sentence(entry.path, request, entry.outcome, find)
@@ -105,29 +105,29 @@ def _request(entry: AuditEntry) -> dict[str, Any]:
     return request
 
 
-def _names_then(entries: Iterable[AuditEntry]) -> dict[tuple[str, str], Part]:
+def _names_then(entries: Iterable[AuditEntry]) -> dict[tuple[str, str], Span]:
     """Return the recorded names of deployments, which may be deleted now."""
     rows = [row for entry in entries for row in _deployments(entry) if "called" in row]
     # The name of such a row ends with the first letters of its id.
-    return {("deployment", row["key"]): Part(row["called"].rpartition(" ")[0]) for row in rows}
+    return {("deployment", row["key"]): Span(row["called"].rpartition(" ")[0]) for row in rows}
 
 
 def _deployments(entry: AuditEntry) -> list[dict[str, Any]]:
     return [row for row in entry.changes if row.get("object") == "deployment"]
 
 
-def _pages(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, str], Part]:
+def _pages(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, str], Span]:
     """Return the name and address of each thing, by its kind and the text that named it."""
     of: dict[str, set[str]] = defaultdict(set)
     for kind, value in wanted:
         of[kind].add(value)
-    found = {(kind, value): Part(value, address(LISTS[kind])) for kind, value in wanted if kind in LISTS}
+    found = {(kind, value): Span(value, address(LISTS[kind])) for kind, value in wanted if kind in LISTS}
     if of["deployment"]:
         for pk, name in Deployment.objects.filter(pk__in=of["deployment"]).values_list("pk", "name"):
-            found["deployment", pk] = Part(name, address("deployment", args=[pk]))
+            found["deployment", pk] = Span(name, address("deployment", args=[pk]))
     if of["node"]:
         for node in Node.objects.select_related("identity"):
-            part = Part(node.name, address("node", args=[node.pk]))
+            part = Span(node.name, address("node", args=[node.pk]))
             found |= {
                 ("node", one): part for one in (str(node.pk), node.name, node.identity.did, node.peer_id)
             }
@@ -136,7 +136,7 @@ def _pages(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, st
         peers = dict(Peer.objects.filter(did__in=dids).values_list("did", "pk"))
         for did, name in ({did: did[-12:] for did in dids} | names_of(dids)).items():
             url = address("peer", args=[peers[did]]) if did in peers else ""
-            found |= {(kind, did): Part(name, url) for kind in ("site", "person")}
+            found |= {(kind, did): Span(name, url) for kind in ("site", "person")}
     return found
 
 

@@ -54,7 +54,7 @@ _OPTION: Final = re.compile(r"\[([^\[\]|]*)(?:\|([^\[\]]*))?\]")
 _MEMBER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
 
 
-class Part(NamedTuple):
+class Span(NamedTuple):
     """A piece of a sentence, with the address of its page if it has one."""
 
     text: str
@@ -62,10 +62,10 @@ class Part(NamedTuple):
 
 
 # Returns name and address of something of a kind, from the text in the request.
-Find = Callable[[str, str], Part]
+Find = Callable[[str, str], Span]
 
 
-def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) -> list[Part]:
+def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) -> list[Span]:
     """Return what somebody did, or tried to do, without their name."""
     phrase, values = phrase_of(path), {**request, "path": path}
     if path.startswith("/dms/ensemble/"):
@@ -75,10 +75,10 @@ def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) ->
     chosen = _OPTION.sub(lambda found: _chosen(found, values), phrase)
     verb, _, rest = chosen.partition(" ")
     begin = past(verb) if outcome == "allowed" else f"tried to {verb}"
-    return [Part(f"{begin} "), *_parts(rest, values, find)]
+    return [Span(f"{begin} "), *_parts(rest, values, find)]
 
 
-def session_sentence(request: Mapping[str, Any], find: Find) -> list[Part]:
+def session_sentence(request: Mapping[str, Any], find: Find) -> list[Span]:
     """Return where somebody worked in a terminal or on files, from the entry about the end of that session."""
     deployment, _, allocation = str(request.get("Allocation", "")).partition("_")
     values = {**request, "EnsembleID": deployment, "AllocationName": allocation}
@@ -101,17 +101,17 @@ def _chosen(found: re.Match[str], values: Mapping[str, Any]) -> str:
     return found[1] if full else found[2] or ""
 
 
-def _parts(text: str, values: Mapping[str, Any], find: Find) -> Iterator[Part]:
+def _parts(text: str, values: Mapping[str, Any], find: Find) -> Iterator[Span]:
     at = 0
     for found in _MEMBER.finditer(text):
-        yield Part(text[at : found.start()])
+        yield Span(text[at : found.start()])
         value = _text(values.get(found[1])) or "(unnamed)"
         if found[2] == "service":
-            yield Part(value.partition(".")[2] or value)
+            yield Span(value.partition(".")[2] or value)
         else:
-            yield find(found[2], value) if found[2] else Part(value)
+            yield find(found[2], value) if found[2] else Span(value)
         at = found.end()
-    yield Part(text[at:])
+    yield Span(text[at:])
 
 
 def _text(value: Any) -> str:

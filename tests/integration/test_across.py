@@ -17,7 +17,7 @@ from tests.support.remains import routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
-from workers.executors.docker.firewall import watchman
+from workers.executors.docker.firewall import watchdog as watchdog
 
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
 WEB = {
@@ -88,7 +88,7 @@ def held(site: BedSite) -> tuple[Any, list[str]]:
     nodes = site.read("/nodes/", ordering="created_at")["items"]
     resources = site.read(f"/nodes/{nodes[0]['id']}/ledger/")
     with closing(docker.APIClient(site.docker)) as engine:
-        running = [row["Id"] for row in engine.containers() if row["Labels"].get(EXECUTOR) != watchman.KIND]
+        running = [row["Id"] for row in engine.containers() if row["Labels"].get(EXECUTOR) != watchdog.KIND]
     return (resources["committed"], resources["allocated"]), running
 
 

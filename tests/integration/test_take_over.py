@@ -412,6 +412,6 @@ def test_copies_run_without_a_front_where_the_kernel_has_none(shop: Shop, monkey
     shop.ports = PORTS[:1]
     shop.deploy(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
     assert shop.fronts() == []
-    assert shop.row("web-2").notes.startswith("it has no front, because the kernel refuses")
+    assert shop.row("web-2").notes.startswith("it has no load balancer, because the kernel refuses")
     assert shop.resolved("web", by="proxy") == {shop.row(name).priv_addr for name in ("web-1", "web-2")}
     assert version_at(shop.public("web-1")) == "v1"

@@ -102,7 +102,7 @@ def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
     marks = {"label": [f"dms.node={vm_rig.node}", "dms.executor=none"]}
     assert len(docker_client.api.containers(filters=marks)) == 1
     vm_rig.vm.kill(name, Cause.KILLED, "by the test")
-    wait_for(lambda: not docker_client.api.containers(filters=marks), "the end of the porter")
+    wait_for(lambda: not docker_client.api.containers(filters=marks), "the end of the forwarder")
     vm_rig.vm.remove(name)
     assert docker_client.api.containers(all=True, filters=marks) == []
 

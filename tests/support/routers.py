@@ -147,10 +147,10 @@ class Mesh:
         ]
         first = side.bridges[keys[0]]
         host = api.create_host_config(network_mode=first, dns=[str(side.shares[keys[0]].router)], **options)
-        seat = api.create_networking_config(
+        interface = api.create_networking_config(
             {first: api.create_endpoint_config(ipv4_address=str(addresses[0]))}
         )
-        made = api.create_container(IMAGE, ["sleep", "900"], host_config=host, networking_config=seat)
+        made = api.create_container(IMAGE, ["sleep", "900"], host_config=host, networking_config=interface)
         container = side.machine.client.containers.get(made["Id"])
         self._stack.callback(container.remove, force=True)
         for key, address in zip(keys, addresses, strict=True):

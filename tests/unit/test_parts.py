@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS, UNIT, Part, Parts, parts
+from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS, UNIT, Parts, Suite, parts
 
 MODULES = sorted(
     str(path.relative_to(TESTS)) for path in TESTS.rglob("test_*.py") if "node_modules" not in path.parts
@@ -18,9 +18,9 @@ SMALL = Parts(
     guards=["unit/test_docs.py"],
     real=["e2e/test_run.py::test_a"],
     release={
-        "first": Part("first", "", ["e2e/test_run.py"]),
-        "second": Part("second", "", ["e2e/*", "unit/*"]),
-        "again": Part("again", "", ["e2e/test_run.py"], engine="podman"),
+        "first": Suite("first", "", ["e2e/test_run.py"]),
+        "second": Suite("second", "", ["e2e/*", "unit/*"]),
+        "again": Suite("again", "", ["e2e/test_run.py"], engine="podman"),
     },
 )
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import IO, Any, Final
 
 from workers.browse.packer import read_on
-from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, Place, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, FolderEntry, facts, shown
 
 # Always the same name, so that a repetition replaces what an interruption has left.
 NEW: Final = ".dms-new"
@@ -36,7 +36,7 @@ def edit(root: int, requests: IO[bytes], say: Say) -> None:
 
 
 @contextmanager
-def _place(root: int, path: str) -> Iterator[Place | None]:
+def _place(root: int, path: str) -> Iterator[FolderEntry | None]:
     """Give the place of a path; None if a step on its way is no folder."""
     *above, name = path.split("/")
     folder = os.dup(root)
@@ -47,7 +47,7 @@ def _place(root: int, path: str) -> Iterator[Place | None]:
                 return
             before, folder = folder, os.open(step, FOLDER, dir_fd=folder)
             os.close(before)
-        yield Place(folder, name, _status(folder, name))
+        yield FolderEntry(folder, name, _status(folder, name))
     finally:
         os.close(folder)
 
@@ -59,7 +59,7 @@ def _status(folder: int, name: str) -> os.stat_result | None:
         return None
 
 
-def _look(place: Place | None, asked: dict[str, Any], say: Say) -> None:
+def _look(place: FolderEntry | None, asked: dict[str, Any], say: Say) -> None:
     """Say the facts about a place, and the content of a file that has one of the `sizes`."""
     if place is None or place.status is None:
         say({}, ())
@@ -72,7 +72,7 @@ def _look(place: Place | None, asked: dict[str, Any], say: Say) -> None:
         say(found, ())
 
 
-def _opened(place: Place) -> int:
+def _opened(place: FolderEntry) -> int:
     """Open the file or folder that was found at a place, and nothing that has replaced it since."""
     handle = place.open()
     if place.status is None or not os.path.samestat(os.fstat(handle), place.status):
@@ -81,7 +81,7 @@ def _opened(place: Place) -> int:
     return handle
 
 
-def _change(place: Place, asked: dict[str, Any], content: IO[bytes]) -> None:
+def _change(place: FolderEntry, asked: dict[str, Any], content: IO[bytes]) -> None:
     folder, name, do = place.folder, place.name, asked["do"]
     if do == "rename":
         os.rename(name, asked["to"], src_dir_fd=folder, dst_dir_fd=folder)
@@ -97,7 +97,7 @@ def _change(place: Place, asked: dict[str, Any], content: IO[bytes]) -> None:
                 os.fchown(handle, *asked["user"])
     else:
         # It is whole before it gets its name.
-        _remove(Place(folder, NEW, _status(folder, NEW)))
+        _remove(FolderEntry(folder, NEW, _status(folder, NEW)))
         if do == "link":
             os.symlink(asked["to"], NEW, dir_fd=folder)  # noqa: PTH211
         else:
@@ -105,7 +105,7 @@ def _change(place: Place, asked: dict[str, Any], content: IO[bytes]) -> None:
         os.rename(NEW, name, src_dir_fd=folder, dst_dir_fd=folder)
 
 
-def _remove(place: Place) -> None:
+def _remove(place: FolderEntry) -> None:
     """Remove a file or link, or a folder if it is empty."""
     try:
         with suppress(FileNotFoundError):
@@ -115,7 +115,7 @@ def _remove(place: Place) -> None:
             raise
 
 
-def _make(place: Place, asked: dict[str, Any], content: IO[bytes]) -> None:
+def _make(place: FolderEntry, asked: dict[str, Any], content: IO[bytes]) -> None:
     """Make a file or folder. As root, give it to the `user`."""
     if asked["do"] == "folder":
         os.mkdir(NEW, 0o700, dir_fd=place.folder)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
-from workers.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, Place, Tree, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, FolderEntry, Tree, facts, shown
 
 TYPES: Final = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}
 NO_CONTENT: Final = "is no file, folder or link"
@@ -51,9 +51,9 @@ class Packer:
         self._leave_out = leave_out
         self._seen: dict[tuple[int, int], str] = {}
 
-    def pack(self, place: Place, name: str) -> Iterator[bytes]:
+    def pack(self, place: FolderEntry, name: str) -> Iterator[bytes]:
         """Yield the archive, in which the place has this name."""
-        waiting: list[Iterator[tuple[Place, str]]] = [iter([(place, name)])]
+        waiting: list[Iterator[tuple[FolderEntry, str]]] = [iter([(place, name)])]
         path = name
         while waiting:
             try:
@@ -71,16 +71,16 @@ class Packer:
                 self._leave_out(f"{shown(path)}: {error.strerror}")
         yield bytes(tarfile.RECORDSIZE)
 
-    def _inside(self, handle: int, path: str) -> Iterator[tuple[Place, str]]:
+    def _inside(self, handle: int, path: str) -> Iterator[tuple[FolderEntry, str]]:
         try:
             for name in sorted(os.listdir(handle)):  # noqa: PTH208
                 with suppress(FileNotFoundError):
                     status = os.stat(name, dir_fd=handle, follow_symlinks=False)  # noqa: PTH116
-                    yield Place(handle, name, status), f"{path}/{name}"
+                    yield FolderEntry(handle, name, status), f"{path}/{name}"
         finally:
             os.close(handle)
 
-    def _entry(self, place: Place, path: str) -> Iterator[bytes]:
+    def _entry(self, place: FolderEntry, path: str) -> Iterator[bytes]:
         handle, status = -1, place.status
         assert status is not None
         info = tarfile.TarInfo(path)

@@ -23,7 +23,7 @@ from typing import IO, Any, Final
 
 from workers.browse.editor import edit
 from workers.browse.packer import packed, read_on
-from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, Place, Tree, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, FolderEntry, Tree, facts, shown
 from workers.browse.unpacker import Rules, unpacked
 
 OF_KERNEL: Final = frozenset(
@@ -48,7 +48,7 @@ def look(tree: Tree, path: str, first: int, most: int) -> dict[str, Any]:
     for _, _, name in names[first : first + most]:
         with suppress(FileNotFoundError):  # it has just been deleted
             status = os.stat(name, dir_fd=handle, follow_symlinks=False)  # noqa: PTH116
-            entries.append(facts(Place(handle, name, status)))
+            entries.append(facts(FolderEntry(handle, name, status)))
     return facts(place) | {"total": len(names), "entries": entries}
 
 

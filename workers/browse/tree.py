@@ -32,7 +32,7 @@ class Fault(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class FolderEntry:
     """A name in an open folder. `status` is None if nothing has this name."""
 
     folder: int
@@ -79,7 +79,7 @@ class Tree:
         while self._opened:
             os.close(self._opened.pop())
 
-    def find(self, path: str, *, follow: bool = True) -> Place:
+    def find(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path, whose last step need not exist. With `follow`, it is not that of a link.
 
         The folders on the way stay open as long as the tree.
@@ -97,7 +97,7 @@ class Tree:
             except FileNotFoundError:
                 if steps:
                     raise Fault("not_found", f"{path} does not exist") from None
-                return Place(above[-1], step, None)
+                return FolderEntry(above[-1], step, None)
             self._opened.append(handle)
             status = os.fstat(handle)
             if stat.S_ISLNK(status.st_mode) and (follow or steps):
@@ -111,15 +111,15 @@ class Tree:
             if stat.S_ISDIR(status.st_mode) and status.st_dev in self.closed:
                 raise Fault("closed", f"{path} belongs to the kernel: use a terminal")
             if not steps:
-                return Place(above[-1], step, status)
+                return FolderEntry(above[-1], step, status)
             if not stat.S_ISDIR(status.st_mode):
                 raise Fault("not_found", f"{path} does not exist: {shown(step)} is no folder")
             above.append(handle)
         if self._only and len(above) == 1:
             raise Fault("not_found", f"{path} does not exist")
-        return Place(above[-1], ".", os.fstat(above[-1]))
+        return FolderEntry(above[-1], ".", os.fstat(above[-1]))
 
-    def existing(self, path: str, *, follow: bool = True) -> Place:
+    def existing(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path; Fault if nothing is there."""
         place = self.find(path, follow=follow)
         if place.status is None:
@@ -137,7 +137,7 @@ def _steps(path: str) -> list[str]:
     return [step for step in reversed(path.split("/")) if step not in ("", ".")]
 
 
-def facts(place: Place) -> dict[str, Any]:
+def facts(place: FolderEntry) -> dict[str, Any]:
     """Return what is known about a file. A byte of its name that is not UTF-8 is a lone surrogate."""
     assert place.status is not None
     found = {

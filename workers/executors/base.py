@@ -308,7 +308,7 @@ class Networking(Protocol):
         """
 
     def arrange(self, deployment_id: str, layout: Layout) -> None:
-        """Make the deployment's names and fronts what the layout says. Harmless when they are."""
+        """Make the deployment's names and load balancers what the layout says. Harmless when they are."""
 
     def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
         """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""

@@ -24,7 +24,7 @@ NAMES = {1: "stdout", 2: "stderr"}
 MISSING = "missing.txt"
 
 
-class Part:
+class OpenLog:
     """One open file of a stream, with its marks."""
 
     def __init__(self, path: Path) -> None:
@@ -134,12 +134,12 @@ class Part:
             os.close(self._times)
 
 
-def parts_of(path: Path) -> list[Part]:
+def parts_of(path: Path) -> list[OpenLog]:
     """Open the existing files of one stream, oldest first. The caller must close them."""
-    found: list[Part] = []
+    found: list[OpenLog] = []
     for one in (path.with_name(f"{path.name}.1"), path):
         with contextlib.suppress(FileNotFoundError):
-            found.append(Part(one))
+            found.append(OpenLog(one))
     return found
 
 
@@ -212,7 +212,7 @@ def read(
                 part.close()
 
 
-def _gaps(folder: Path, streams: Mapping[int, list[Part]]) -> list[Piece]:
+def _gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[Piece]:
     """Return the notices for the beginning of a log whose older lines have been deleted."""
     found = [
         lost(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")
@@ -225,7 +225,7 @@ def _gaps(folder: Path, streams: Mapping[int, list[Part]]) -> list[Piece]:
 
 
 def _pieces(
-    streams: dict[int, list[Part]], tail: int | None, since_ns: int | None, until_ns: int | None
+    streams: dict[int, list[OpenLog]], tail: int | None, since_ns: int | None, until_ns: int | None
 ) -> Iterator[Piece]:
     sources, total = [], 0
     for number, parts in streams.items():
@@ -246,7 +246,7 @@ def _pieces(
         yield piece
 
 
-def _starts(parts: list[Part], tail: int | None, since_ns: int | None) -> tuple[list[int], int]:
+def _starts(parts: list[OpenLog], tail: int | None, since_ns: int | None) -> tuple[list[int], int]:
     """Return the offset from which each part is read, and with `tail` the number of lines."""
     if tail is None and since_ns:
         return [part.start_of(since_ns) for part in parts], 0

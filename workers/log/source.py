@@ -20,7 +20,7 @@ from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
 from deployments.logs.text import Piece, notice, rendered
 from deployments.models import Allocation
-from deployments.outside import Part
+from deployments.outside import LogChunk
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from deployments.secret.rules.masking import shown
@@ -76,7 +76,7 @@ class AllocationLogs:
 
     def part(
         self, allocation_id: str, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
-    ) -> Part:
+    ) -> LogChunk:
         """Return the next pieces; see `deployments.outside.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = log_holder(allocation, query)
@@ -106,11 +106,11 @@ class AllocationLogs:
                 ends_at = min(ends_at, time.monotonic() + NUMBERS.stream_gather_s)
             for piece in batch:
                 if size and size + len(piece[2]) > most_bytes:
-                    return Part(pieces, end=False)
+                    return LogChunk(pieces, end=False)
                 pieces.append(piece)
                 size += len(piece[2])
                 cursor.passed(piece)
-        return Part(pieces, end=not stopped())
+        return LogChunk(pieces, end=not stopped())
 
     def attempts(self, allocation_id: str) -> list[int]:
         """Return the attempts whose logs can be read, oldest first."""

@@ -103,7 +103,7 @@ def finish(job: Job, ending: Ending) -> Steps:
     if not receipt.stored:
         remove_soon(allocation)
         return
-    if allocation.declared.fronted or allocation.deployment.desired == Desired.RUN:
+    if allocation.declared.balanced or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
     if on_worker_node() and allocation.declared.results:
         send(KEEP_RESULTS, allocation.pk, queue=NETWORK)

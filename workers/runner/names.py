@@ -1,4 +1,4 @@
-"""Makes the names and fronts on this node what the rows say, and takes leaving instances out of service.
+"""Makes the names and load balancers on this node what the rows say, and takes leaving instances out of service.
 
 `arrange` compares and never asks what has happened, so whoever changes a row calls it, and the periodic comparison
 mends what a killed worker or a restarted engine has left.
@@ -40,7 +40,7 @@ def _arrange_here(deployment_id: str, ready: Collection[str] = ()) -> None:
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
         with locked(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
             layout = layout_on(node_id, deployment_id, ready)
-            if layout.fronts:  # a front may be the first in a new network
+            if layout.balancers:  # a load balancer may be the first in a new network
                 guard(executor, deployment_id)
             executor.arrange(deployment_id, layout)
 
@@ -60,12 +60,12 @@ def arranged(deployment_id: str) -> None:
 
 
 def follow(allocation: Allocation) -> None:
-    """Arrange the names after the start or the end of an instance. A launch without fronts or ports changes none."""
+    """Arrange the names after the start or the end of an instance. A plain launch changes none."""
     deployment = allocation.deployment
     if allocation.executor not in WITH_NAMES:
         return
     with _or_later(deployment.pk):
-        if deployment.running_at is not None or allocation.ports or allocation.declared.fronted:
+        if deployment.running_at is not None or allocation.ports or allocation.declared.balanced:
             _arrange_here(deployment.pk)
         if deployment.has_subnet:
             joining.follow(deployment.pk)

@@ -2,7 +2,7 @@
 
 * An allocation whose row says running is finished when its execution has ended.
 * An execution with this node's label is removed when its row has ended or does not exist, unless it is kept.
-* The names and fronts of deployments lead where their rows say.
+* The names and load balancers of deployments lead where their rows say.
 * Starts, stops and steps of deployments whose wake-up was lost are done now.
 """
 

@@ -113,8 +113,8 @@ def _launch(job: Job) -> Execution:
     request = replace(request_of(job), unnamed=unnamed)
     request = with_secrets(with_files(request, allocation), allocation)
     SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
-    if allocation.declared.fronted:
-        names.arrange(allocation.deployment_id)  # the start fails if the front does not get its ports
+    if allocation.declared.balanced:
+        names.arrange(allocation.deployment_id)  # the start fails if the load balancer does not get its ports
     execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
     # The files that the image has put into a new volume are not charged to the allocation.
     SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))

@@ -56,7 +56,7 @@ def take_over() -> None:
 @NETWORKS()
 @about("deployment")
 def arrange(deployment_id: str) -> None:
-    """Make the names and fronts of a deployment lead where its rows say."""
+    """Make the names and load balancers of a deployment lead where its rows say."""
     names.arranged(deployment_id)
 
 

@@ -1,4 +1,4 @@
-"""Which instance answers to which names on a node, and where the fronts of its services lead."""
+"""Which instance answers to which names on a node, and where the load balancers of its services lead."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ class Naming:
 
     key: str
     names: tuple[str, ...]
-    fronted: bool = False
-    of_front: tuple[str, ...] = ()
+    balanced: bool = False
+    of_balancer: tuple[str, ...] = ()
     places: tuple[Attachment, ...] = (Attachment(),)
 
     def names_in(self, place: Attachment) -> tuple[str, ...]:
-        """Return the names that it has itself in one of its networks. A front takes the aliases."""
-        return self.names if self.fronted else (*self.names, *place.aliases)
+        """Return the names that it has itself in one of its networks. A load balancer takes the aliases."""
+        return self.names if self.balanced else (*self.names, *place.aliases)
 
 
 def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
@@ -32,12 +32,12 @@ def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
         return None
     given = workload.network_aliases
     places = workload.attachments
-    if not spec.fronted:
+    if not spec.balanced:
         return Naming(spec.name, (dns_name, *given), places=places)
     common = tuple(filter(None, (spec.copy_of, *given)))
     if spec.name == spec.service or dns_name in common:
-        return Naming("", (), fronted=True, of_front=(dns_name, *common), places=places)
-    return Naming(spec.name, (dns_name,), fronted=True, of_front=common, places=places)
+        return Naming("", (), balanced=True, of_balancer=(dns_name, *common), places=places)
+    return Naming(spec.name, (dns_name,), balanced=True, of_balancer=common, places=places)
 
 
 def redirects_of(ensemble: Ensemble, name: str) -> tuple[PortBinding, ...]:
@@ -80,7 +80,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Front:
+class Balancer:
     """The names and public ports of a service in one network, and the instances to which they lead."""
 
     service: str
@@ -92,6 +92,7 @@ class Front:
     @property
     def id(self) -> str:
         """Its name among the ids of instances."""
+        # The labels of running containers have this word for a load balancer.
         return f"front of {self.service}" + (f" in {self.network.key}" if self.network.key else "")
 
 
@@ -104,20 +105,20 @@ class Layout:
     """
 
     named: Mapping[str, Naming] = field(default_factory=dict)
-    fronts: tuple[Front, ...] = ()
+    balancers: tuple[Balancer, ...] = ()
     live: frozenset[str] = frozenset()
     networks: frozenset[str] = frozenset()
     redirects: Mapping[str, tuple[PortBinding, ...]] = field(default_factory=dict)
     alone: bool = False
 
     def names_in(self, key: str) -> dict[str, tuple[str, ...]]:
-        """Return the names in the network with this key, by the ids of the instances and fronts that have them."""
+        """Return the names in the network with this key, by the ids of their instances and load balancers."""
         return {
             holder: naming.names_in(place)
             for holder, naming in self.named.items()
             for place in naming.places
             if place.network.key == key
-        } | {front.id: front.names for front in self.fronts if front.network.key == key}
+        } | {balancer.id: balancer.names for balancer in self.balancers if balancer.network.key == key}
 
 
 def layout_of(members: Sequence[Member], *, alone: bool = False) -> Layout:
@@ -135,31 +136,33 @@ def layout_of(members: Sequence[Member], *, alone: bool = False) -> Layout:
         if one.running and not one.leaving
         if one.ready or one.in_group or all(other.leaving for other in kin if other is not one)
     }
-    fronts = (front for service, kin in services.items() for front in _fronts(service, kin))
+    balancers = (balancer for service, kin in services.items() for balancer in _balancers(service, kin))
     networks = (place.network.key for one in members for place in one.naming.places)
     redirects = {one.id: one.redirects for one in members if one.redirects and one.running}
     return Layout(
-        named, tuple(fronts), frozenset(one.id for one in members), frozenset(networks), redirects, alone
+        named, tuple(balancers), frozenset(one.id for one in members), frozenset(networks), redirects, alone
     )
 
 
-def _fronts(service: str, kin: Sequence[Member]) -> Iterator[Front]:
-    """Yield a front for each network of the service. One that was in several could forward between them."""
+def _balancers(service: str, kin: Sequence[Member]) -> Iterator[Balancer]:
+    """Yield a load balancer for each network of the service. One that was in several could forward between them."""
     if not (shaping := _shaping(kin)):
         return
     ports = {(port.public, port.protocol, port.address): port for one in shaping for port in one.ports}
     public = shaping[-1].naming.places[0].network
-    for network in dict.fromkeys(at.network for one in kin if one.naming.fronted for at in one.naming.places):
+    for network in dict.fromkeys(
+        at.network for one in kin if one.naming.balanced for at in one.naming.places
+    ):
         there = {one: at for one in kin for at in one.naming.places if at.network == network}
-        names = {name for one in _shaping(there) for name in (*one.naming.of_front, *there[one].aliases)}
+        names = {name for one in _shaping(there) for name in (*one.naming.of_balancer, *there[one].aliases)}
         held = tuple(ports[key] for key in sorted(ports)) if network == public else ()
-        yield Front(service, tuple(sorted(names)), held, _targets(there), network)
+        yield Balancer(service, tuple(sorted(names)), held, _targets(there), network)
 
 
 def _shaping(kin: Iterable[Member]) -> list[Member]:
-    """Return the instances that decide the names and ports of a front."""
-    fronted = [one for one in kin if one.naming.fronted]
-    return [one for one in fronted if one.current and not one.leaving] or fronted
+    """Return the instances that decide the names and ports of a load balancer."""
+    balanced = [one for one in kin if one.naming.balanced]
+    return [one for one in balanced if one.current and not one.leaving] or balanced
 
 
 def _targets(kin: Iterable[Member]) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ from node.wake import node_queue, wake
 ARRANGE = "workers.tasks.execute.arrange"
 WITH_NAMES = ("docker", "vm")
 Status = Allocation.Status
-# Only the deployments of such instances have fronts, redirected ports, or names that have changed hands.
+# Only the deployments of such instances have load balancers, redirected ports, or names that have changed hands.
 CHANGING = Q(executor__in=WITH_NAMES) & (
     Q(prepared_at__isnull=False)
     | Q(replaces__isnull=False)

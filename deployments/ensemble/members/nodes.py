@@ -8,9 +8,9 @@ from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.model import (
     NODE_RECOVERIES,
     PROTOCOLS,
+    LocationRule,
     LocationSpec,
     NodeSpec,
-    Place,
     PortSpec,
 )
 from deployments.ensemble.names import NODE_NAME
@@ -166,7 +166,7 @@ def _location(top: Fields) -> LocationSpec | None:
     return LocationSpec(_places(location, "accept"), _places(location, "reject"))
 
 
-def _places(location: Fields, key: str) -> tuple[Place, ...]:
+def _places(location: Fields, key: str) -> tuple[LocationRule, ...]:
     found = []
     for path, item in location.rows(key):
         place = fields(location.context, _PLACE, item, path)
@@ -176,7 +176,7 @@ def _places(location: Fields, key: str) -> tuple[Place, ...]:
         if city and not country:
             place.error("city", "a city needs its `country`", "write `country: US` beside it")
         found.append(
-            Place(
+            LocationRule(
                 continent=continent_of(
                     place.choice(
                         "continent", (*CONTINENTS, *CODES), "", required=f"one of: {', '.join(CONTINENTS)}"

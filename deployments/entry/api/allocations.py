@@ -21,7 +21,7 @@ from capabilities.paging import under
 from capabilities.rules.times import HINT
 from deployments.allocation.logs import answer
 from deployments.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.exec.services import EXEC
 from deployments.files.views import results_answer
 from deployments.logs import frames
@@ -268,11 +268,11 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         """Name the allocation by its id, which begins with that of its deployment."""
         return {"id": self.key.partition("_")[0], "allocation_name": self.key}
 
-    def files_of(self, request: Request, pk: str) -> Place:
+    def files_of(self, request: Request, pk: str) -> Browsed:
         """Return the files of an allocation that runs, or that has ended and left results."""
         allocation = self.get_object()
         demand_on(identity_of(request), allocation.deployment, EXEC)
-        return Place(
+        return Browsed(
             allocation=allocation,
             identity=identity_of(request),
             source="rest",

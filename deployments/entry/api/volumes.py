@@ -11,7 +11,7 @@ from rest_framework.request import Request
 
 from capabilities.caller import address_of, identity_of
 from deployments.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.models import Volume
 from node.pages.verbs import Members, Verb, Verbs
@@ -67,11 +67,11 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
         volume = self.get_object()
         return {"name": volume.name, "id": volume.pk}
 
-    def files_of(self, request: Request, pk: str) -> Place:
+    def files_of(self, request: Request, pk: str) -> Browsed:
         """Return the files of a volume."""
         volume = get_object_or_404(self.get_queryset(), pk=pk)
         demand_on_volume(identity_of(request), volume, FILES)
-        return Place(
+        return Browsed(
             volume=volume, identity=identity_of(request), source="rest", remote_addr=address_of(request)
         )
 

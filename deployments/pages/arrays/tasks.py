@@ -24,7 +24,7 @@ INDEX_DIGITS: Final = 9
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class TaskAllocation:
     """An allocation of a task's last try. `site` is empty on this site."""
 
     machine: str
@@ -38,7 +38,7 @@ class TaskRow:
     """A task, with the allocations of its last try."""
 
     task: ArrayTask
-    places: list[Place]
+    places: list[TaskAllocation]
 
     @property
     def machines(self) -> list[tuple[str, str]]:
@@ -91,10 +91,10 @@ def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
     return TaskPage([TaskRow(task, places[task.deployment_id]) for task in page], page, state, search)
 
 
-def _places(deployments: list[str]) -> defaultdict[str | None, list[Place]]:
-    found, names = defaultdict[str | None, list[Place]](list), SiteNames()
+def _places(deployments: list[str]) -> defaultdict[str | None, list[TaskAllocation]]:
+    found, names = defaultdict[str | None, list[TaskAllocation]](list), SiteNames()
     rows = Allocation.objects.filter(deployment__in=deployments, current=True).order_by()
     columns = ("deployment", "node__name", "node__site", "started_at", "ended_at")
     for deployment, machine, site, started_at, ended_at in rows.values_list(*columns):
-        found[deployment].append(Place(machine, names.name(site), started_at, ended_at))
+        found[deployment].append(TaskAllocation(machine, names.name(site), started_at, ended_at))
     return found

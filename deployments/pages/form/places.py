@@ -39,7 +39,7 @@ class SizeOffer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class MachineChoice:
     """A machine that people can choose. `owner` is the name of another site, and empty for this one.
 
     `used` is the percentage of its cores that others have, if it tells that.
@@ -82,18 +82,18 @@ def size_offer(size: Size, made: Plan | None, *, complete: bool) -> SizeOffer:
     return SizeOffer(size, fit_of(made, complete=complete), len(totals), price)
 
 
-def own_places(made: Plan) -> list[Place]:
+def own_places(made: Plan) -> list[MachineChoice]:
     """Return this site's machines for the plan of work that may run anywhere."""
     ensemble = made.trial.ensemble
     needed = [needed_by_node(spec, ensemble) for spec in ensemble.nodes.values()]
     return [_own(node, made, needed) for node in own_nodes()]
 
 
-def _own(node: Node, made: Plan, needed: Sequence[Resources]) -> Place:
+def _own(node: Node, made: Plan, needed: Sequence[Resources]) -> MachineChoice:
     view, rates = ledger(node), rates_of(node)
     whole, free = view.onboarded.cpu_centicores, view.free.cpu_centicores
     fit, why = _fit_on(made, node.peer_id, node.name)
-    return Place(
+    return MachineChoice(
         peer_id=node.peer_id,
         name=node.name,
         fit=fit,
@@ -104,7 +104,7 @@ def _own(node: Node, made: Plan, needed: Sequence[Resources]) -> Place:
     )
 
 
-def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[Place]:
+def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[MachineChoice]:
     """Yield the machines of the sites that lend to this one, also those that have never run anything for it."""
     lenders, _ = sites_to_ask(Requested.of(made.trial.ensemble))
     sites, known = SiteNames(), dict(Node.known.exclude(site="").values_list("peer_id", "name"))
@@ -118,7 +118,7 @@ def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[Place]:
             bids = _bids_of(made, peer_id)
             spare = bids[0].terms.free if bids else {}
             free = spare.get("cpu_centicores")
-            yield Place(
+            yield MachineChoice(
                 peer_id=peer_id,
                 name=name,
                 owner=sites.name(peer.did),

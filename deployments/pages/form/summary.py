@@ -20,7 +20,14 @@ from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
 from deployments.pages.form.draft import Draft
 from deployments.pages.form.many import Many
-from deployments.pages.form.places import Place, SizeOffer, fit_of, lent_places, own_places, size_offer
+from deployments.pages.form.places import (
+    MachineChoice,
+    SizeOffer,
+    fit_of,
+    lent_places,
+    own_places,
+    size_offer,
+)
 from deployments.pages.form.rules import Fit
 from deployments.plan.services import Plan, plan
 from deployments.rules.reasons import sentence
@@ -192,7 +199,7 @@ class Planner:
         }
         return [size_offer(size, made, complete=not self.bids.unasked) for size, made in plans.items()]
 
-    def places(self, draft: Draft) -> list[Place]:
+    def places(self, draft: Draft) -> list[MachineChoice]:
         """Return the machines that the person can choose, those of this site first."""
         made = self._anywhere(draft) or self._anywhere(draft.changed(draft.template.defaults))
         found = (
@@ -201,7 +208,9 @@ class Planner:
         if draft.pinned and draft.pinned not in {one.peer_id for one in found}:
             # The choice stays in view until the person makes another one.
             name = "The machine that you chose"
-            found.append(Place(peer_id=draft.pinned, name=name, fit=Fit.NOT_THERE, why="it is not on offer"))
+            found.append(
+                MachineChoice(peer_id=draft.pinned, name=name, fit=Fit.NOT_THERE, why="it is not on offer")
+            )
         return found
 
     def _anywhere(self, draft: Draft) -> Plan | None:

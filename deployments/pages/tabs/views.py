@@ -16,7 +16,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 from capabilities.caller import address_of, identity_of
 from deployments.allocation.requests import allocation_or_404
 from deployments.allocation.views import STATS, figures
-from deployments.browse.services import Place
+from deployments.browse.services import Browsed
 from deployments.browse.views import files_page
 from deployments.consent.views import banner_of
 from deployments.exec.services import EXEC
@@ -186,7 +186,7 @@ def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResp
         raise PermissionDenied(f"you need the capability {EXEC} to see files")
     if why := lacks_on(identity, deployment, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see these files: {why}")
-    place = Place(allocation=found, identity=identity, source="web", remote_addr=address_of(request))
+    place = Browsed(allocation=found, identity=identity, source="web", remote_addr=address_of(request))
     return files_page(
         request,
         place,

@@ -63,10 +63,10 @@ class Placed:
         """Whether it is being stopped for good."""
         return self.row is not None and self.row.desired == Desired.RETIRE
 
-    def shares_front(self, other: Placed) -> bool:
-        """Say whether one front holds the public ports of both."""
+    def shares_balancer(self, other: Placed) -> bool:
+        """Say whether one load balancer holds the public ports of both."""
         same = (self.node, self.spec.service) == (other.node, other.spec.service)
-        return same and self.spec.fronted and other.spec.fronted
+        return same and self.spec.balanced and other.spec.balanced
 
 
 class Neighbours:
@@ -99,13 +99,18 @@ class Neighbours:
         sharing = list(self._sharing(new)) if new.ports else []
         self._with_ports += [new] if new.ports else []
         had: dict[tuple[int, str], int] = {}
-        # Its own ports come first: a copy that began alone has others than the front of the later ones.
-        for one in (*same_name, new, *(one for one in sharing if one.shares_front(new)), *self._renamed(new)):
+        # Its own ports come first: a copy that began alone has others than the load balancer of the later ones.
+        for one in (
+            *same_name,
+            new,
+            *(one for one in sharing if one.shares_balancer(new)),
+            *self._renamed(new),
+        ):
             had = one.given | had
         drawn = [port for port in new.ports if not port.public]
         former = tuple(had.get((port.private, port.protocol), 0) for port in drawn)
         # The same owner, names and port inside lead to the same public port, also in a later deployment.
-        holder = new.spec.service if new.spec.fronted else name
+        holder = new.spec.service if new.spec.balanced else name
         same = (keeper(deployment.owner.did, deployment.person), deployment.name, new.node, holder)
         return LedgerItem(
             allocation_id=new.key,
@@ -123,16 +128,16 @@ class Neighbours:
         )
 
     def _sharing(self, new: Placed) -> Iterator[Placed]:
-        """Yield those that may have the ports of an instance: by their front, or with another protocol or address."""
+        """Yield those that may have its ports: by their load balancer, or with another protocol or address."""
         for one in (*self._live, *self._with_ports):
             if one.key != new.key and (one.machine, one.node) == (new.machine, new.node):
                 staying = one.key not in self._change.outdated
-                if one.shares_front(new) or (staying and not set(one.named).isdisjoint(new.named)):
+                if one.shares_balancer(new) or (staying and not set(one.named).isdisjoint(new.named)):
                     yield one
 
     def _renamed(self, new: Placed) -> Iterator[Placed]:
         """Yield the dropped instances of the same service. Its copies have other names than it had alone."""
-        for one in self._outdated if new.spec.fronted else ():
+        for one in self._outdated if new.spec.balanced else ():
             if (one.machine, one.spec.service) == (new.machine, new.spec.service):
                 yield one
 
@@ -160,7 +165,7 @@ class Neighbours:
             return (
                 ""  # the engine waits for that one anyway, and its name would also mean the one that serves
             )
-        if any(port.public in ports for port in old.row.bindings) and not old.shares_front(new):
+        if any(port.public in ports for port in old.row.bindings) and not old.shares_balancer(new):
             return PORT
         if self._one_writer(old.row, new.spec):
             return VOLUME

@@ -302,7 +302,7 @@ def _tell(node: Node, turns: Turns) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Position:
     """The place of a deployment in the queue, the length of the queue, and why it has this place."""
 
     number: int
@@ -310,16 +310,16 @@ class Place:
     why: str = ARRIVAL
 
 
-def standing(rows: Iterable[Deployment]) -> dict[str, Place]:
+def standing(rows: Iterable[Deployment]) -> dict[str, Position]:
     """Return the place of each queued deployment of `rows`, with a fixed number of queries for each node."""
     queued = {row.pk: row for row in rows if row.queued_at is not None and row.status == states.PREPARING}
-    found: dict[str, Place] = {}
+    found: dict[str, Position] = {}
     for node_id in {row.orchestrator_id for row in queued.values()}:
         order = order_of(node_id)
         for place, key in enumerate(order.keys, 1):
             if row := queued.get(key):
                 why = order.whys.get(key_of(row.team_id, row.owner_id), ARRIVAL)
-                found[key] = Place(place, len(order.keys), why)
+                found[key] = Position(place, len(order.keys), why)
     return {key: found[key] for key in queued if key in found}
 
 

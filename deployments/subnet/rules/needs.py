@@ -32,8 +32,8 @@ def needs_of(spec: AllocationSpec, dns_name: str) -> Iterator[Need]:
         yield Need(
             network=place.network,
             instances=1,
-            fronts=frozenset([spec.service] if naming.fronted else ()),
-            names=frozenset((*naming.names, *naming.of_front, *place.aliases)),
+            balancers=frozenset([spec.service] if naming.balanced else ()),
+            names=frozenset((*naming.names, *naming.of_balancer, *place.aliases)),
             fixed=frozenset([IPv4Address(place.address)] if place.address else ()),
         )
 
@@ -46,7 +46,7 @@ def summed(needs: Iterable[Need]) -> dict[str, Need]:
         found[one.network.key] = Need(
             one.network,
             so_far.instances + one.instances,
-            so_far.fronts | one.fronts,
+            so_far.balancers | one.balancers,
             so_far.names | one.names,
             so_far.fixed | one.fixed,
         )

@@ -21,8 +21,8 @@ class Need:
 
     network: Network = USUAL
     instances: int = 0
-    # The services that have a front there.
-    fronts: frozenset[str] = frozenset()
+    # The services that have a load balancer there.
+    balancers: frozenset[str] = frozenset()
     # It may report only these names.
     names: frozenset[str] = frozenset()
     # The fixed addresses that it has now.
@@ -31,7 +31,7 @@ class Need:
     @property
     def holders(self) -> int:
         """The number of addresses that it needs at once, without that of its router."""
-        return self.instances + len(self.fronts)
+        return self.instances + len(self.balancers)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -135,7 +135,7 @@ class Holding(Value):
     """A segment as it exists on the reporting machine."""
 
     segment: Segment
-    # The addresses of its instances and fronts there, also of those that have no names yet.
+    # The addresses of its instances and load balancers there, also of those that have no names yet.
     addresses: tuple[IPv4Address, ...] = Field((), max_length=4_096)
 
 

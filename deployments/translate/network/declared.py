@@ -6,7 +6,7 @@ from deployments.ensemble.text.tree import Mapping
 from deployments.ensemble.workload.machine import NAME
 from deployments.ensemble.workload.networks import DEFAULT, USUAL, AddressFault, Network, checked_addresses
 from deployments.translate import members
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 
 ONLY_IPV4 = "the networks of a deployment have only IPv4 addresses"
 _APART = "no container outside the deployment joins its networks"
@@ -20,7 +20,7 @@ _POOL = frozenset({"subnet", "ip_range", "gateway", "aux_addresses"})
 _ENGINES_OWN = "the engine's own driver keeps the addresses"
 
 
-def read_declared(top: Part) -> dict[str, Network]:
+def read_declared(top: Section) -> dict[str, Network]:
     """Return the networks by their names in the file, and note the members that are not carried over."""
     found = {DEFAULT: USUAL}
     if (section := top.part("networks")) is None:
@@ -34,7 +34,7 @@ def read_declared(top: Part) -> dict[str, Network]:
     return found
 
 
-def _network(name: str, one: Part) -> Network:
+def _network(name: str, one: Section) -> Network:
     if isinstance(one.take("external"), Mapping) or one.true("external"):
         one.lost("external", f"a network of the deployment takes its place: {_APART}")
         one.take("name")  # it only says which network is meant
@@ -52,7 +52,7 @@ def _network(name: str, one: Part) -> Network:
     return found
 
 
-def _addresses(ipam: Part) -> dict[str, str]:
+def _addresses(ipam: Section) -> dict[str, str]:
     """Return the first IPv4 subnet of a network with its range and its gateway."""
     if ipam.text("driver") not in ("", "default"):
         ipam.lost("driver", _ENGINES_OWN)
@@ -63,7 +63,7 @@ def _addresses(ipam: Part) -> dict[str, str]:
                 path, row.mark, "an entry of `config` is a map", "write `- subnet: 172.28.0.0/24`"
             )
             continue
-        pool = Part(ipam.notes, path, row)
+        pool = Section(ipam.notes, path, row)
         given = {key: text for key in ("subnet", "ip_range", "gateway") if (text := pool.text(key))}
         if ":" in given.get("subnet", ""):
             pool.lost("subnet", ONLY_IPV4)

@@ -24,7 +24,7 @@ from deployments.ensemble.workload.networks import (
 )
 from deployments.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK
 from deployments.translate.network.declared import ONLY_IPV4, read_declared
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 from deployments.translate.service import BRIDGE_MODES, Service
 
 # It stands for the engine's default bridge, on which a deployment would meet the containers of other people.
@@ -45,7 +45,7 @@ _MEMBERS = frozenset({"aliases", "ipv4_address", *_WHY})
 class Networks:
     """The networks of a project. `services` are those of all profiles, so that a profile changes no other service."""
 
-    def __init__(self, top: Part, services: MapOf[str, Mapping]) -> None:
+    def __init__(self, top: Section, services: MapOf[str, Mapping]) -> None:
         self._declared = read_declared(top)
         known = {**self._declared, BRIDGE.name: BRIDGE}
         used = {known[name] for node in services.values() for name in _named_by(node) if name in known}
@@ -56,13 +56,13 @@ class Networks:
         plain = [one for one in used if one == Network(one.name)]
         self._only = plain[0] if len(plain) == len(used) == 1 else None
 
-    def read(self, service: Part) -> list[Attachment]:
+    def read(self, service: Section) -> list[Attachment]:
         """Return the places of a service in its networks, and note the members that are not carried over."""
         return [
             replace(one, network=USUAL) if one.network == self._only else one for one in self._places(service)
         ]
 
-    def _places(self, service: Part) -> Sequence[Attachment]:
+    def _places(self, service: Section) -> Sequence[Attachment]:
         node, mode = service.take("networks"), service.text("network_mode")
         if isinstance(node, Mapping):
             section = service.part("networks")
@@ -95,7 +95,7 @@ class Networks:
         return found or [Attachment(self._declared[DEFAULT])]
 
 
-def join_networks(part: Part, service: Service, places: Sequence[Attachment]) -> None:
+def join_networks(part: Section, service: Service, places: Sequence[Attachment]) -> None:
     """Put a service into its networks. One that is only in the usual network gets no `in_networks`."""
     if [one.network for one in places] in ([], [USUAL]):
         service.aliases += (name for one in places for name in one.aliases)
@@ -125,7 +125,7 @@ def _is_in_none(mode: str) -> bool:
     return mode in (HOST, NO_NETWORK) or mode.startswith((SHARED_NETWORK, "container:"))
 
 
-def _attachment(network: Network, settings: Part) -> Attachment:
+def _attachment(network: Network, settings: Section) -> Attachment:
     aliases = []
     for name in filter(None, settings.texts("aliases")):
         if ALIAS.fullmatch(name):

@@ -13,7 +13,7 @@ from deployments.ensemble.problems import Mark, Problem, Report, join
 from deployments.ensemble.text.load import load_all
 from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT, Mapping, Scalar, Tree, kind
 from deployments.ensemble.text.tree import Sequence as Rows
-from deployments.translate.notes import OWN, Notes, Part
+from deployments.translate.notes import OWN, Notes, Section
 from deployments.translate.project.forms import as_written, in_one_form
 from deployments.translate.project.interpolation import interpolated
 from deployments.translate.project.merge import cleared, merged, settled
@@ -143,7 +143,7 @@ class Project:
             return rest
         other, file = node.text if isinstance(node, Scalar) else "", ""
         if isinstance(node, Mapping):
-            part = Part(self.notes, at, node)
+            part = Section(self.notes, at, node)
             other, file = part.text("service"), part.text("file")
             part.rest(known=frozenset({"service", "file"}))
         there = self._base(file, variables, at, mark) if file else services
@@ -190,7 +190,7 @@ class Project:
         """Return a document merged over all files that it includes."""
         items = {key: item for key, item in root.items.items() if key != "include"}
         found = Mapping(items, root.mark, root.marks)
-        for path, row in Part(self.notes, "", root).rows("include"):
+        for path, row in Section(self.notes, "", root).rows("include"):
             if depth >= limits.PROJECT_DEPTH.most:
                 self.notes.refuse(
                     path, row.mark, f"a circle, or {limits.PROJECT_DEPTH.exceeded}", "let one include nothing"
@@ -207,7 +207,7 @@ class Project:
     ) -> Mapping | None:
         names, environment, inside = [row.text if isinstance(row, Scalar) else ""], [], ""
         if isinstance(row, Mapping):
-            part = Part(self.notes, path, row)
+            part = Section(self.notes, path, row)
             names = part.texts("path")
             environment = part.texts("env_file")
             inside = part.text("project_directory")

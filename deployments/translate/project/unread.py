@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 from deployments.translate.project.shape import PAIRS, general_of
 
 
@@ -22,7 +22,7 @@ def list_unread(node: Tree, path: str, notes: Notes) -> None:
             list_unread(row, join(path, index), notes)
     elif isinstance(node, Mapping) and general_of(path) not in PAIRS:
         taken = {key for reader in readers for key in reader.taken}
-        Part(notes, path, node, set(taken)).rest()
+        Section(notes, path, node, set(taken)).rest()
         for key, item in node.items.items():
             if key in taken:
                 list_unread(item, join(path, key), notes)

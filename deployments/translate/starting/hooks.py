@@ -9,7 +9,7 @@ from deployments.ensemble.text.tree import Mapping, kind
 from deployments.ensemble.workload.hooks import HOOKS, POST_START, PRE_START
 from deployments.translate.allowed import to_allow
 from deployments.translate.environment import read_environment
-from deployments.translate.notes import Part
+from deployments.translate.notes import Section
 from deployments.translate.starting.process import read_words
 
 _COMMON: Final = frozenset({"command", "user", "privileged", "working_dir", "environment"})
@@ -17,7 +17,7 @@ _ONCE: Final = "for a single run, make it a service and wait for `service_comple
 
 
 def read_hooks(
-    service: Part, environ: Variables[str, str], *, copies: int, restarts: bool
+    service: Section, environ: Variables[str, str], *, copies: int, restarts: bool
 ) -> dict[str, object]:
     """Return the members of the execution, and note where hooks run more often than in Compose."""
     found: dict[str, object] = {}
@@ -29,7 +29,7 @@ def read_hooks(
                     path, item.mark, f"a hook is a map, not {kind(item)}", "write `- command: ..`"
                 )
                 continue
-            one = Part(service.notes, path, item)
+            one = Section(service.notes, path, item)
             hooks.append(_hook(one, key, environ, service.text("image")))
             if key == PRE_START and not one.true("per_replica") and copies > 1:
                 service.notes.lost(
@@ -43,7 +43,7 @@ def read_hooks(
     return found
 
 
-def _hook(one: Part, key: str, environ: Variables[str, str], own_image: str) -> dict[str, object]:
+def _hook(one: Section, key: str, environ: Variables[str, str], own_image: str) -> dict[str, object]:
     image = one.text("image") if key == PRE_START else ""
     command = read_words(one, "command")
     if not command and key != PRE_START:

@@ -10,7 +10,7 @@ from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping
 from deployments.ensemble.workload.options import SHARED_NETWORK
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 
 DEPENDS_ON: Final = "depends_on"
 CONDITIONS: Final = {
@@ -29,7 +29,7 @@ class Wait:
     required: bool = True
 
 
-def read_depends_on(service: Part) -> dict[str, Wait]:
+def read_depends_on(service: Section) -> dict[str, Wait]:
     """Return the services that `depends_on` names."""
     if not isinstance(service.take(DEPENDS_ON), Mapping):
         return {row.text: Wait(STARTED, row.mark) for row in service.scalars(DEPENDS_ON)}
@@ -39,7 +39,7 @@ def read_depends_on(service: Part) -> dict[str, Wait]:
     return {name: _wait(listed, name, follows=mode == SHARED_NETWORK + name) for name in listed.node.items}
 
 
-def _wait(listed: Part, name: str, *, follows: bool) -> Wait:
+def _wait(listed: Section, name: str, *, follows: bool) -> Wait:
     """Read one entry. A service `follows` the one whose network it has: it restarts with it anyway."""
     one = listed.part(name)
     if one is None:
@@ -57,11 +57,11 @@ def _wait(listed: Part, name: str, *, follows: bool) -> Wait:
 def implied(service: Mapping, services: Collection[str]) -> dict[str, Wait]:
     """Return those of the `services` whose name, volumes or namespaces a service uses. They start before it."""
     # Other readers note the faults of these members.
-    named = _used(Part(Notes(), "", service))
+    named = _used(Section(Notes(), "", service))
     return {name: Wait(STARTED, mark) for name, mark in named if name in services}
 
 
-def _used(service: Part) -> Iterator[tuple[str, Mark]]:
+def _used(service: Section) -> Iterator[tuple[str, Mark]]:
     for key in ("links", "volumes_from"):
         yield from ((row.text.partition(":")[0], row.mark) for row in service.scalars(key))
     for key in ("network_mode", "ipc", "pid"):
@@ -71,5 +71,5 @@ def _used(service: Part) -> Iterator[tuple[str, Mark]]:
 
 def needed(service: Mapping, services: Collection[str]) -> list[str]:
     """Return the services without which a service does not run."""
-    waits = implied(service, services) | read_depends_on(Part(Notes(), "", service))
+    waits = implied(service, services) | read_depends_on(Section(Notes(), "", service))
     return [name for name, wait in waits.items() if wait.required]

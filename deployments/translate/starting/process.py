@@ -9,13 +9,13 @@ from deployments.ensemble import limits
 from deployments.ensemble.members.endpoint import MAX_PORT
 from deployments.ensemble.text.tree import Scalar
 from deployments.ensemble.workload.model import EXPOSE
-from deployments.translate.notes import Part, words
+from deployments.translate.notes import Section, words
 
 EXPOSED_MAX: Final = 1_000
 _EXPOSED: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.IGNORECASE)
 
 
-def read_process(service: Part) -> dict[str, object]:
+def read_process(service: Section) -> dict[str, object]:
     """Return the members of the execution.
 
     The engine runs the image's command in the place of an empty one, but an empty entrypoint stays empty.
@@ -34,7 +34,7 @@ def read_process(service: Part) -> dict[str, object]:
     return found
 
 
-def read_words(part: Part, key: str) -> list[str] | None:
+def read_words(part: Section, key: str) -> list[str] | None:
     """Return a command that is a text or a list, or None if it is missing or wrong."""
     node = part.take(key)
     if node is None:
@@ -53,7 +53,7 @@ def read_words(part: Part, key: str) -> list[str] | None:
     return found
 
 
-def _exposed(service: Part) -> list[int]:
+def _exposed(service: Section) -> list[int]:
     found: set[int] = set()
     for row in service.scalars(EXPOSE):
         match = _EXPOSED.fullmatch(row.text)

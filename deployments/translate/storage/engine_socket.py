@@ -7,7 +7,7 @@ from typing import Any, Final
 from deployments.ensemble.problems import Mark
 from deployments.rules.host_paths import ENGINE_SOCKET
 from deployments.translate.allowed import ALLOW
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 from node.allowance.rules import DOCKER_SOCKET
 
 MEMBER: Final = "use_api_socket"
@@ -19,7 +19,7 @@ def note_socket(notes: Notes, path: str, mark: Mark) -> None:
     notes.lost(path, mark, said, f"{ALLOW}{DOCKER_SOCKET}")
 
 
-def with_api_socket(service: Part, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def with_api_socket(service: Section, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the volumes of a service, with the socket if `use_api_socket` asks for it."""
     if not service.true(MEMBER):
         return volumes

@@ -19,7 +19,7 @@ from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.ensemble.workload.files import BUNDLE, MODIFIED
 from deployments.formats.entries import FILE, FOLDER, ID_MAX, MODE_MAX
 from deployments.translate import members
-from deployments.translate.notes import Files, Folders, Notes, Part, no_files, no_folders
+from deployments.translate.notes import Files, Folders, Notes, Section, no_files, no_folders
 
 # As in Compose, for a config or secret that is no file.
 USUAL_MODE = "0444"
@@ -133,7 +133,7 @@ class Carried:
             )
         return f"the file {source[:80]} is missing here, no text, or too large", "put it there"
 
-    def read(self, root: Part, environ: Variables[str, str]) -> None:
+    def read(self, root: Section, environ: Variables[str, str]) -> None:
         """Read the configs and secrets of the root."""
         for kind in ("configs", "secrets"):
             section = root.part(kind)
@@ -157,12 +157,12 @@ class Carried:
                 one.rest(known=members.FILE)
                 self.shared[kind, name] = content
 
-    def of_service(self, service: Part) -> list[dict[str, Any]]:
+    def of_service(self, service: Section) -> list[dict[str, Any]]:
         """Return the configs and secrets of a service as files."""
         found: list[dict[str, Any]] = []
         for kind, folder in (("configs", "/"), ("secrets", SECRETS)):
             for path, row in service.rows(kind):
-                one = Part(self.notes, path, row if isinstance(row, Mapping) else Mapping({}, row.mark))
+                one = Section(self.notes, path, row if isinstance(row, Mapping) else Mapping({}, row.mark))
                 name = row.text if isinstance(row, Scalar) else one.text("source")
                 place = posixpath.join(folder, one.text("target") or name)
                 if (kind, name) not in self.shared:
@@ -171,7 +171,7 @@ class Carried:
                 one.rest()
         return found
 
-    def _given(self, content: dict[str, str], place: str, one: Part) -> list[dict[str, Any]]:
+    def _given(self, content: dict[str, str], place: str, one: Section) -> list[dict[str, Any]]:
         """Return a config or secret as the service `one` gets it."""
         if FILE in content:
             for key in filter(one.text, RIGHTS):
@@ -188,7 +188,7 @@ def _place(target: str) -> str:
     return posixpath.normpath(target).replace("//", "/")
 
 
-def _rights(one: Part) -> dict[str, int | str]:
+def _rights(one: Section) -> dict[str, int | str]:
     """Return the owner and the mode that a service asks for."""
     found: dict[str, int | str] = {}
     for key in filter(one.text, ("uid", "gid")):

@@ -19,7 +19,7 @@ from deployments.ensemble.workload.model import UNNAMED
 from deployments.ensemble.workload.options import VOLUME_PATH
 from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
 from deployments.translate import members
-from deployments.translate.notes import OWN, Notes, Part
+from deployments.translate.notes import OWN, Notes, Section
 from deployments.translate.project.merge import target_of
 from deployments.translate.storage.engine_socket import note_socket
 from deployments.translate.storage.files import Carried
@@ -86,7 +86,7 @@ class Sources:
             self.formerly[name] = [other]
         return name
 
-    def read(self, root: Part) -> None:
+    def read(self, root: Section) -> None:
         """Read the `volumes` of the root."""
         volumes = root.part("volumes")
         for name in volumes.node.items if volumes else ():
@@ -97,7 +97,7 @@ class Sources:
                 self._one(name, one)
                 self._taken.add(self.declared[name])
 
-    def _one(self, name: str, one: Part) -> None:
+    def _one(self, name: str, one: Section) -> None:
         if said := one.text("name"):
             self.declared[name] = self._exactly(said)
         old = one.part("external") if isinstance(one.take("external"), Mapping) else None
@@ -164,13 +164,13 @@ def own_prefix(project: str, plain: str) -> str:
 def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping], notes: Notes) -> Mapping:
     """Return the service with the volumes of others that `volumes_from` names. Its own ones come last and count."""
     found: list[Tree] = []
-    for where, row in Part(notes, path, service).rows("volumes_from"):
+    for where, row in Section(notes, path, service).rows("volumes_from"):
         name, _, mode = row.text.partition(":") if isinstance(row, Scalar) else ("", "", "")
         other = services.get(name)
         if other is None:
             notes.lost(where, row.mark, f"the volumes of {name[:60]!r}, which is no service here")
             continue
-        for _, item in Part(notes, "", other).rows("volumes"):
+        for _, item in Section(notes, "", other).rows("volumes"):
             notes.repeat(item, where, row.mark)
             if _is_unnamed(item):
                 what = f"sharing {target_of(item)[:60]} with {name[:60]}: each has a volume of its own there"
@@ -186,7 +186,7 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
             found.append(item)
     if "volumes_from" not in service.items:
         return service
-    own = Part(notes, path, service).rows("volumes")
+    own = Section(notes, path, service).rows("volumes")
     targets = {target_of(item) for _, item in own}
     rows = [item for item in found if target_of(item) not in targets] + [item for _, item in own]
     items = {key: item for key, item in service.items.items() if key != "volumes_from"}
@@ -215,7 +215,7 @@ def survey(
     written = []
     for name, node in services.items():
         # The faults are noted when the service is read.
-        service = Part(Notes(), join("services", name), node)
+        service = Section(Notes(), join("services", name), node)
         sources.machines[service.path] = machine = machines[name]
         for path, item in service.rows("volumes"):
             row = read_row(Notes(), path, item)
@@ -231,7 +231,7 @@ def survey(
 
 
 def read_mounts(
-    service: Part, sources: Sources, carried: Carried
+    service: Section, sources: Sources, carried: Carried
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return the volumes of a service, and the members of its execution with its files and its unnamed volumes."""
     notes, rows = service.notes, _rows(service)
@@ -255,7 +255,7 @@ def read_mounts(
     return volumes, {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
 
 
-def _rows(service: Part) -> dict[str, Row]:
+def _rows(service: Section) -> dict[str, Row]:
     """Return the mounts of a service by their targets."""
     found: dict[str, Row] = {}
     for path, item in service.rows("volumes"):

@@ -9,7 +9,7 @@ from deployments.ensemble.members.volumes import is_subpath
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.formats.entries import PATH_MAX
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import Notes, Section
 
 _FREE_OPTIONS = frozenset({"rw", "ro", "nocopy", "consistent", "cached", "delegated", "rprivate", ""})
 _UNLABELLED = "the files keep their SELinux labels"
@@ -36,7 +36,7 @@ class Row:
 
 def read_row(notes: Notes, path: str, item: Tree) -> Row | None:
     """Return a mount with a plain target; None if there is none, which is noted."""
-    row = _long(Part(notes, path, item)) if isinstance(item, Mapping) else _short(notes, path, item)
+    row = _long(Section(notes, path, item)) if isinstance(item, Mapping) else _short(notes, path, item)
     if row is None:
         return None
     if not row.target.startswith("/") or len(row.target) > PATH_MAX:
@@ -45,7 +45,7 @@ def read_row(notes: Notes, path: str, item: Tree) -> Row | None:
     return replace(row, target=posixpath.normpath(row.target).replace("//", "/"))
 
 
-def _long(part: Part) -> Row:
+def _long(part: Section) -> Row:
     kind, source, target = part.text("type") or "volume", part.text("source"), part.text("target")
     row = Row(part.path, part.node.mark, kind, source, target, part.true("read_only"))
     if volume := part.part("volume"):
@@ -65,7 +65,7 @@ def _long(part: Part) -> Row:
     return row
 
 
-def _subpath(volume: Part) -> str:
+def _subpath(volume: Section) -> str:
     """Return the subpath. A wrong one is an error, because the whole volume would show more than the file allows."""
     path = posixpath.normpath(volume.text("subpath"))
     if path != "." and not is_subpath(path):

@@ -12,7 +12,7 @@ from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, 
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.deploy import submit
 from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.files.volume_backups import volumes_save
 from dmsweb.cli.run.schedule import schedule_set
 
@@ -58,9 +58,9 @@ def apply(
     how: How,
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
-    luggage = Luggage(site=session)
-    text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
-    luggage.upload(session)  # the site compares the contents of files
+    uploads = Uploads(site=session)
+    text, warnings = text_of(session, Source(files, profiles, env_files), uploads, strict=strict)
+    uploads.upload(session)  # the site compares the contents of files
     payload: dict[str, Any] = {"Ensemble": text, "Pull": pull, **machines(own=own_machines)}
     if has_schedule(text):
         if base or pull or backup or how.canary:

@@ -20,7 +20,7 @@ from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import tell_placement, tell_public
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.deployment.waiting import tell_end
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import schedule_set, timing_options
 
 
@@ -95,10 +95,10 @@ def deploy(
         raise click.UsageError("an array excludes --replace and --queue-for")
     if times and array is not None:
         raise click.UsageError("an array cannot have a schedule")
-    luggage = Luggage(site=session)
-    text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
+    uploads = Uploads(site=session)
+    text, warnings = text_of(session, Source(files, profiles, env_files), uploads, strict=strict)
     yes = consent(session, text, yes=yes, own=own_machines)
-    luggage.upload(session)
+    uploads.upload(session)
     payload: dict[str, Any] = {"Ensemble": text, **machines(own=own_machines)}
     if name:
         payload["Name"] = name

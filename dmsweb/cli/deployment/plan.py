@@ -18,7 +18,7 @@ from dmsweb.cli.common.session import Session, about, verb
 from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
 from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 
 @verb("drain", help="Make a node take no new work until --off. Running work may finish, move or be stopped.")
@@ -92,7 +92,7 @@ def plan(
         _next_step(session, deployment)
         return
     text, warnings = text_of(
-        session, Source(files, profiles, env_files), Luggage(site=session), strict=strict
+        session, Source(files, profiles, env_files), Uploads(site=session), strict=strict
     )
     asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace, **machines(own=own_machines)}
     made = session.call("/dms/node/deployment/plan", {key: value for key, value in asked.items() if value})

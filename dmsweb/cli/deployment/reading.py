@@ -15,7 +15,7 @@ from deployments.ensemble.text.placeholders import resolve_placeholders, sources
 from deployments.ensemble.text.source import decode, read, read_stream
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.context import packed_by, there, with_contexts
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 
 def check(file: str, content: bytes | None = None) -> Parsed:
@@ -34,14 +34,14 @@ def check(file: str, content: bytes | None = None) -> Parsed:
     return Parsed(None, tuple(report.errors))
 
 
-def ensemble_text(file: str, content: bytes | None = None, luggage: Luggage | None = None) -> str:
+def ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | None = None) -> str:
     """Return the ensemble in `file` (`-`: standard input) with its placeholders resolved. Raises Refusal if invalid.
 
-    `content` is that of the file, if somebody has read it already: a pipe can be read only once. `luggage` gets the
+    `content` is that of the file, if somebody has read it already: a pipe can be read only once. `uploads` gets the
     folders that must be uploaded.
     """
     report = Report()
-    text = resolved(file, report, content, luggage)
+    text = resolved(file, report, content, uploads)
     if text is None or report.errors:
         Parsed(None, tuple(report.errors)).required()
     parse(text or "").required()
@@ -71,7 +71,7 @@ def tell_volumes(session: Session, volumes: Iterable[Mapping[str, Any]]) -> None
 
 
 def resolved(
-    file: str, report: Report, content: bytes | None = None, luggage: Luggage | None = None
+    file: str, report: Report, content: bytes | None = None, uploads: Uploads | None = None
 ) -> str | None:
     """Return the text of `file` with its placeholders resolved on this machine, or None if it cannot be read."""
     limit = NUMBERS.ensemble_max_bytes
@@ -80,11 +80,11 @@ def resolved(
         return None
     folder = Path.cwd() if file == "-" else Path(file).parent
     packed = None
-    if luggage is not None:
-        luggage.folder = folder
-        packed = luggage.carried
+    if uploads is not None:
+        uploads.folder = folder
+        packed = uploads.carried
     text = resolve_placeholders(text, report, sources_of(folder, os.environ, packed))
-    return with_contexts(text, there(folder) if luggage is None else packed_by(luggage))
+    return with_contexts(text, there(folder) if uploads is None else packed_by(uploads))
 
 
 def _text(file: str, report: Report) -> str | None:

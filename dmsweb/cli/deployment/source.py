@@ -22,7 +22,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import typed_project
 from dmsweb.cli.deployment.reading import ensemble_text, warned
 from dmsweb.cli.files.compose import ComposeFiles, read_compose
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from node.allowance.rules import EVERYBODY
 
 
@@ -70,21 +70,21 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def text_of(
-    session: Session, source: Source, luggage: Luggage | None = None, *, strict: bool
+    session: Session, source: Source, uploads: Uploads | None = None, *, strict: bool
 ) -> tuple[str, list[dict[str, str | int]]]:
     """Return the ensemble and its warnings, after printing them. Raises Refusal if the files are invalid.
 
-    `luggage` gets what must be uploaded before the ensemble is deployed.
+    `uploads` gets what must be uploaded before the ensemble is deployed.
     """
-    file, found = read_source(session, source, luggage)
+    file, found = read_source(session, source, uploads)
     if isinstance(found, Translation):
         return _told(session, file, found, strict=strict)
-    text = ensemble_text(file, found, luggage)
+    text = ensemble_text(file, found, uploads)
     return text, warned(session, file, text, strict=strict)
 
 
 def read_source(
-    session: Session, source: Source, luggage: Luggage | None
+    session: Session, source: Source, uploads: Uploads | None
 ) -> tuple[str, Translation | bytes | None]:
     """Return the first file with the translation of compose files, or with the content of an ensemble."""
     if (found := source.found(session)) is None:
@@ -101,7 +101,7 @@ def read_source(
     project = typed_project()
     services = (source.service, *project.staying)
     convert = partial(
-        found.translation, services=services, name=project.prefix, content=content, luggage=luggage
+        found.translation, services=services, name=project.prefix, content=content, uploads=uploads
     )
     done = convert()
     if any(".ports[" in problem.path for problem in done.not_carried):

@@ -15,7 +15,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.reading import check, problem_line
 from dmsweb.cli.deployment.source import Source, differences, read_source, source_options
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 
 @verb(
@@ -38,7 +38,7 @@ def validate(
 
     With --json, the document is {valid, errors[], warnings[]}. What differs from compose is a warning.
     """
-    file, found = read_source(session, Source((*files, *named), profiles, env_files), Luggage(site=session))
+    file, found = read_source(session, Source((*files, *named), profiles, env_files), Uploads(site=session))
     if isinstance(found, Translation):
         parsed = Parsed(found.ensemble, found.errors, tuple(differences(found)))
     else:

@@ -16,7 +16,7 @@ from deployments.translate import Files, Folders, Outline, Translation, outline,
 from deployments.translate.compose import OF_SERVICE
 from deployments.translate.project.name import VARIABLE as NAME_VARIABLE
 from dmsweb.cli.files.compose_names import DOTENV, NAMES, OVERRIDES
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 STREAM = "-"
 # A folder with more entries travels in parts.
@@ -69,7 +69,7 @@ class ComposeFiles:
         name: str = "",
         content: bytes | None = None,
         numbers: Numbers = NUMBERS,
-        luggage: Luggage | None = None,
+        uploads: Uploads | None = None,
     ) -> Translation:
         """Return the ensemble, with these `services` whatever their profiles are. See `converted` for the rest."""
         return converted(
@@ -80,7 +80,7 @@ class ComposeFiles:
             name=name,
             content=content,
             numbers=numbers,
-            luggage=luggage,
+            uploads=uploads,
         )
 
 
@@ -119,14 +119,14 @@ def converted(
     name: str = "",
     content: bytes | None = None,
     numbers: Numbers = NUMBERS,
-    luggage: Luggage | None = None,
+    uploads: Uploads | None = None,
 ) -> Translation:
     """Translate compose files on this machine, with its variables. `content` is that of the first, if it is known.
 
-    `luggage` gets the files that must be uploaded; without it they are left out. `name` overrides the project's.
+    `uploads` gets the files that must be uploaded; without it they are left out. `name` overrides the project's.
     """
-    luggage = luggage or Luggage(packs=False)
-    luggage.folder = folder
+    uploads = uploads or Uploads(packs=False)
+    uploads.folder = folder
     return translate(
         read_compose(files[0]) if content is None else content,
         more=[(file, read_compose(file)) for file in files[1:]],
@@ -136,7 +136,7 @@ def converted(
         files=reader(folder),
         contents=contents(folder),
         folders=lister(folder),
-        beside=luggage,
+        beside=uploads,
         profiles=frozenset(profiles),
         numbers=numbers,
     )

@@ -18,23 +18,23 @@ from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
 from deployments.formats.entries import FILE, FOLDER, is_digest
 from deployments.formats.repository import is_address
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.
 Packed = Callable[[str, str], str]
 
 
-def packed_by(luggage: Luggage) -> Packed:
+def packed_by(uploads: Uploads) -> Packed:
     """Return a function that packs folders. It raises Refusal if one has no Dockerfile."""
 
     def packed(folder: str, dockerfile: str) -> str:
-        if luggage.kind(folder) != FOLDER:
+        if uploads.kind(folder) != FOLDER:
             return ""
         place = posixpath.join(folder, dockerfile)
-        if dockerfile and not is_address(folder) and luggage.kind(place) != FILE:
+        if dockerfile and not is_address(folder) and uploads.kind(place) != FILE:
             hint = "write its path in the folder: `build: {context: .., dockerfile: ..}`"
             raise Refusal("no_dockerfile", f"there is no file {place}", hint=hint)
-        return luggage.context(folder, dockerfile)
+        return uploads.context(folder, dockerfile)
 
     return packed
 

@@ -13,7 +13,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import meant, typed_project
 from dmsweb.cli.deployment.source import Source, text_of
 from dmsweb.cli.deployment.waiting import wait_for
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import schedule_set
 
 RUN = "/dms/node/deployment/run"
@@ -72,10 +72,10 @@ def _of_project(
     if files or project.env_files or not deployment:
         if not files:
             meant(session, "")  # says what to do in a folder without a compose file
-        luggage = Luggage(site=session)
+        uploads = Uploads(site=session)
         source = Source(tuple(files), project.profiles, project.env_files, service=payload["Service"])
-        text, _ = text_of(session, source, luggage, strict=False)
-        luggage.upload(session)
+        text, _ = text_of(session, source, uploads, strict=False)
+        uploads.upload(session)
         payload = payload | {"Ensemble": text}
         deployment = deployment or _deployed(session, name_of(parse(text).required()))
     return payload | {"ID": deployment}

@@ -19,7 +19,7 @@ UNIT: Final = "unit/"
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class Suite:
     """A part of `.ci/release`. `modules` has patterns of paths below `tests/`.
 
     A part with a `database` or an `engine` repeats tests of other runs with that one.
@@ -49,7 +49,7 @@ class Parts:
 
     guards: Sequence[str]
     real: Sequence[str]
-    release: Mapping[str, Part]
+    release: Mapping[str, Suite]
 
     def subject_of(self, module: str) -> str | None:
         """Return the part to which a module belongs, which is the first that matches; None if there is none."""
@@ -79,7 +79,7 @@ class Parts:
             return not (guard or long) if unit else not names.isdisjoint(self.real)
         return self.has_module(run, module) and (self.release[run].repeats or not unit or long or sampled)
 
-    def named(self, names: Sequence[str]) -> list[Part]:
+    def named(self, names: Sequence[str]) -> list[Suite]:
         """Return the parts with these names. Refusal lists the names that exist."""
         if unknown := [name for name in names if name not in (ALL, *self.release)]:
             raise Refusal(
@@ -98,5 +98,5 @@ def _modules(names: Sequence[str]) -> set[str]:
 def parts() -> Parts:
     """Return what the file says."""
     document = tomllib.loads((TESTS / "parts.toml").read_text(encoding="utf-8"))
-    release = {name: Part(name, **fields) for name, fields in document["release"].items()}
+    release = {name: Suite(name, **fields) for name, fields in document["release"].items()}
     return Parts(document["guards"], document["real"], release)

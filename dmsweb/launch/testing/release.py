@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.environment import say
-from dmsweb.launch.testing.parts import Part
+from dmsweb.launch.testing.parts import Suite
 from dmsweb.launch.testing.run import processes_for, run_tests
 
 ROW = "{:<14}{:>8}{:>8}{:>9}{:>9}  {}"
@@ -29,7 +29,7 @@ class Outcome:
     skipped: int = 0
 
 
-def run_parts(chosen: Sequence[Part], arguments: Sequence[str]) -> int:
+def run_parts(chosen: Sequence[Suite], arguments: Sequence[str]) -> int:
     """Run each part, also after one has failed; return 0 if all pass. `arguments` go to pytest."""
     outcomes = [_run(part, arguments) for part in chosen]
     print(table(outcomes), flush=True)  # noqa: T201
@@ -47,7 +47,7 @@ def table(outcomes: Sequence[Outcome]) -> str:
     return "\n".join(rows)
 
 
-def _run(part: Part, arguments: Sequence[str]) -> Outcome:
+def _run(part: Suite, arguments: Sequence[str]) -> Outcome:
     say(f"== part {part.name}: {part.about}")
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="dms-part-") as folder:

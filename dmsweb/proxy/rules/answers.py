@@ -80,7 +80,7 @@ def head_of(data: bytes) -> Head:
     return Head(int(status[1]), headers, CORRECT_HEAD.fullmatch(data) is not None, lasting)
 
 
-class Part(Enum):
+class Stage(Enum):
     """The part of an answer that comes next."""
 
     HEAD = auto()
@@ -100,7 +100,7 @@ class Answer:
         self.status = 0
         self.headers: Headers = []
         self._method = method
-        self._next = Part.HEAD
+        self._next = Stage.HEAD
         self._trusted = True
         self._held = bytearray()
         self._left = 0
@@ -109,7 +109,7 @@ class Answer:
     @property
     def over(self) -> bool:
         """Whether the whole answer has come."""
-        return self._next is Part.NOTHING
+        return self._next is Stage.NOTHING
 
     @property
     def reusable(self) -> bool:
@@ -119,25 +119,25 @@ class Answer:
     def closed(self) -> None:
         """Note that the service has closed the connection in good order."""
         self._trusted = False
-        if self._next in (Part.UNTIL_CLOSED, Part.TRAILERS):
-            self._next = Part.NOTHING
+        if self._next in (Stage.UNTIL_CLOSED, Stage.TRAILERS):
+            self._next = Stage.NOTHING
 
     def feed(self, data: bytes, body: list[bytes]) -> None:
         """Read the next bytes, and append those of the body to `body`. Raises NotHttp."""
         at = 0
         while at < len(data):
-            if self._next is Part.HEAD:
+            if self._next is Stage.HEAD:
                 at = self._read_head(data, at)
-            elif self._next in (Part.COUNTED, Part.CHUNK):
+            elif self._next in (Stage.COUNTED, Stage.CHUNK):
                 piece = data[at : at + self._left]
                 body.append(piece)
                 at, self._left = at + len(piece), self._left - len(piece)
                 if not self._left:
-                    self._next = Part.NOTHING if self._next is Part.COUNTED else Part.CHUNK_END
-            elif self._next is Part.UNTIL_CLOSED:
+                    self._next = Stage.NOTHING if self._next is Stage.COUNTED else Stage.CHUNK_END
+            elif self._next is Stage.UNTIL_CLOSED:
                 body.append(data[at:])
                 return
-            elif self._next is Part.NOTHING:
+            elif self._next is Stage.NOTHING:
                 self._trusted = False
                 return
             else:
@@ -185,13 +185,13 @@ class Answer:
         if self._method == "HEAD" or head.status in NO_BODY:
             # Careless servers send the body all the same, and it may arrive after the next request has left.
             self._trusted &= self._method != "HEAD" and not chunked and not length
-            self._next = Part.NOTHING
+            self._next = Stage.NOTHING
         elif chunked:
-            self._next = Part.CHUNK_SIZE
+            self._next = Stage.CHUNK_SIZE
         elif length is None:
-            self._next = Part.UNTIL_CLOSED
+            self._next = Stage.UNTIL_CLOSED
         else:
-            self._next, self._left = Part.COUNTED if length else Part.NOTHING, length
+            self._next, self._left = Stage.COUNTED if length else Stage.NOTHING, length
 
     def _read_line(self, data: bytes, at: int) -> int:
         """Read a line of a chunked body: a size, the end of a chunk, or a trailer."""
@@ -204,17 +204,17 @@ class Answer:
         self._trusted &= self._held.endswith(b"\r\n")
         line = bytes(self._held[:-1]).removesuffix(b"\r")
         self._held.clear()
-        if self._next is Part.TRAILERS:
+        if self._next is Stage.TRAILERS:
             self._pass_over(len(line))
             self._trusted &= not line or FIELD.match(line) is not None
-            self._next = Part.TRAILERS if line else Part.NOTHING
-        elif self._next is Part.CHUNK_END:
+            self._next = Stage.TRAILERS if line else Stage.NOTHING
+        elif self._next is Stage.CHUNK_END:
             if line:
                 raise NotHttp("a chunk of its answer is longer than it says")
-            self._next = Part.CHUNK_SIZE
+            self._next = Stage.CHUNK_SIZE
         elif size := CHUNK_SIZE.fullmatch(line):
             self._left = int(size[1], 16)
-            self._next = Part.CHUNK if self._left else Part.TRAILERS
+            self._next = Stage.CHUNK if self._left else Stage.TRAILERS
         else:
             raise NotHttp(f"a chunk of its answer has the size {line[:20]!r}")
         return end

@@ -4,7 +4,7 @@ Each part is Better, Equal or Worse than required, or None if that is unknown. L
 job fits. The others carry a weight and add up to the rank: the lower, the better the node suits. Weights come from the
 node's preference `prefer` and from the ensemble.
 
-A further part is a subclass of `Part` with its own weight, and a call of `register`.
+A further part is a subclass of `Criterion` with its own weight, and a call of `register`.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class Compared:
         return found
 
 
-class Part(ABC):
+class Criterion(ABC):
     """One part of the comparison. `about` completes the sentence `it compares ..`."""
 
     name: str
@@ -103,7 +103,7 @@ class Part(ABC):
         """Compare this part."""
 
 
-class Amount(Part):
+class Amount(Criterion):
     """A limiting part: an amount that the node must have free."""
 
     def __init__(self, name: str, about: str, unit: str, show: Callable[[int], str]) -> None:
@@ -118,7 +118,7 @@ class Amount(Part):
         return Line(self.name, self.about, verdict, None, self._show(needed), self._show(free))
 
 
-class Preference(Part):
+class Preference(Criterion):
     """A weighted part. `burden` is 0 for the best node and 1 for the worst, None if it is unknown."""
 
     weight: float = 1.0
@@ -213,12 +213,12 @@ class Known(Preference):
         return None if node.known is None else 1 - node.known
 
 
-PARTS: dict[str, Part] = {}
+PARTS: dict[str, Criterion] = {}
 # The weighted ones among them.
 PREFERENCES: dict[str, Preference] = {}
 
 
-def register(part: Part) -> None:
+def register(part: Criterion) -> None:
     """Add a part. Raise ValueError when another one has its name."""
     if PARTS.setdefault(part.name, part) is not part:
         raise ValueError(f"two parts are called {part.name}")

@@ -22,7 +22,7 @@ from capabilities.token.rules.tokens import TokenList, issue
 from deployments.models import Deployment
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.cli.main import run
-from dmsweb.pages.sentences import Part, sentence
+from dmsweb.pages.sentences import Span, sentence
 from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node
@@ -385,7 +385,7 @@ def test_every_behavior_that_changes_something_has_a_sentence():
     ],
 )
 def test_entries_are_sentences(path, outcome, request_, said):
-    parts = sentence(path, request_, outcome, lambda kind, value: Part(value, f"/{kind}/"))
+    parts = sentence(path, request_, outcome, lambda kind, value: Span(value, f"/{kind}/"))
     assert "".join(part.text for part in parts) == said
 
 

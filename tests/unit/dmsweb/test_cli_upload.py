@@ -22,8 +22,8 @@ from dmsweb.cli.common.output import Output
 from dmsweb.cli.files import upload as uploading
 from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import Reader, scan
+from dmsweb.cli.files.uploads import Uploads
 from workers.files.store import Store
 
 
@@ -113,22 +113,22 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
 
 def test_a_file_that_changes_meanwhile_is_named(tmp_path: Path, folder: Path) -> None:
     site: Any = Played(Store(tmp_path / "store"))
-    luggage = Luggage()
-    luggage.folder = folder.parent
-    luggage.packed("./top")
+    uploads = Uploads()
+    uploads.folder = folder.parent
+    uploads.packed("./top")
     (folder / "7.txt").write_text("text 8")
     with pytest.raises(Refusal, match=r"\./top changed while it was read"):
-        luggage.upload(site)
+        uploads.upload(site)
 
 
 def test_a_folder_that_is_too_large_is_named_with_its_size(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_beside_max_bytes", 1 << 20)
-    luggage = Luggage()
-    luggage.folder = folder.parent
+    uploads = Uploads()
+    uploads.folder = folder.parent
     with pytest.raises(Refusal, match=r"\./top has 3 MiB in 301 files; 1 MiB") as refusal:
-        luggage.packed("./top")
+        uploads.packed("./top")
     assert "named volume" in refusal.value.hint
 
 
@@ -177,7 +177,7 @@ def project(tmp_path: Path) -> Path:
 def translated(project: Path, service: str) -> Any:
     site: Any = Played(Store(project / "store"))
     content = f"services: {{web: {{image: x, {service}}}}}".encode()
-    return converted(["compose.yaml"], project, content=content, luggage=Luggage(site=site)).ensemble
+    return converted(["compose.yaml"], project, content=content, uploads=Uploads(site=site)).ensemble
 
 
 @pytest.mark.parametrize("service", ["build: ./app", "volumes: [./app:/app]", "volumes: ['./app:/app:ro']"])

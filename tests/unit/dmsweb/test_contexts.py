@@ -14,8 +14,8 @@ from deployments.ensemble.parse import parse
 from deployments.formats.ignore import Ignored, Patterns
 from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
-from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import scan
+from dmsweb.cli.files.uploads import Uploads
 from workers.files.context import Folder
 from workers.files.store import Store
 
@@ -36,13 +36,13 @@ nodes: {n: {allocations: [web, two]}}
 def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
     (tmp_path / "app").mkdir()
     (tmp_path / "other").mkdir()
-    luggage = Luggage()
-    luggage.folder = tmp_path
+    uploads = Uploads()
+    uploads.folder = tmp_path
     with pytest.raises(Refusal, match=r"there is no file \./app/Dockerfile"):
-        with_contexts(TEXT, packed_by(luggage))
+        with_contexts(TEXT, packed_by(uploads))
     (tmp_path / "app" / "Dockerfile").write_text("FROM x")
-    text = with_contexts(TEXT, packed_by(luggage))
-    app, other = (luggage.context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
+    text = with_contexts(TEXT, packed_by(uploads))
+    app, other = (uploads.context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
     assert text == TEXT.replace("build: ./app", f'build: "{app}"').replace(": other", f': "{other}"')
     ensemble = parse(text).required()
     params = ensemble.allocations["web"].workload.document()
@@ -96,8 +96,8 @@ def test_a_changed_time_changes_a_mounted_folder_but_builds_nothing_again(tmp_pa
     digests = []
     for time in (1, 2):
         os.utime(tmp_path / "source", (time, time))
-        luggage = Luggage()
-        digests.append((luggage.packed(str(tmp_path)), luggage.context(str(tmp_path), "Dockerfile")))
+        uploads = Uploads()
+        digests.append((uploads.packed(str(tmp_path)), uploads.context(str(tmp_path), "Dockerfile")))
     assert digests[0][0] != digests[1][0] and digests[0][1] == digests[1][1]
 
 

@@ -20,7 +20,7 @@ from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
 from tests.support.identity_provider import identity_provider
 from tests.support.require import ROOT, require
-from workers.executors.docker.firewall import watchman
+from workers.executors.docker.firewall import watchdog as watchdog
 from workers.executors.docker.router import container as router
 from workers.executors.process import cgroups, namespaces
 
@@ -55,7 +55,7 @@ def test_a_missing_network_program_is_named_with_its_package(
 
 def test_doctor_looks_for_the_programs_that_the_images_need() -> None:
     assert router.IMAGE.needed == programs.ROUTER
-    assert programs.FIREWALL.items() <= watchman.IMAGE.needed.items()
+    assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
 
 
 def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -332,4 +332,4 @@ def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_doctor_asks_for_the_programs_of_which_routers_are_made():
     # The doctor runs before the environment exists, so it cannot import the executors' lists.
     assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.CARRIER)
-    assert programs.FIREWALL.items() <= watchman.IMAGE.needed.items()
+    assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()

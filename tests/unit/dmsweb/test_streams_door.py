@@ -18,7 +18,7 @@ from capabilities.services import identity_for_peer
 from deployments.logs.cursor import SECOND_NS, Cursor, unpack
 from deployments.logs.text import Piece
 from deployments.models import Allocation, AllocationSample, Deployment, ExecSession, Job
-from deployments.outside import OUTSIDE, Part
+from deployments.outside import OUTSIDE, LogChunk
 from deployments.remote.services.grants import ensemble_grant, ensemble_ungrant
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
@@ -39,7 +39,9 @@ class Log:
     def attempts(self, allocation_id: str) -> list[int]:
         return [1]
 
-    def part(self, allocation_id: str, query: Any, cursor: Cursor, *, most_bytes: int, wait_s: float) -> Part:
+    def part(
+        self, allocation_id: str, query: Any, cursor: Cursor, *, most_bytes: int, wait_s: float
+    ) -> LogChunk:
         self.waits.append(wait_s)
         cursor.enter(1)
         begin = cursor.seen_err  # counts pieces there
@@ -51,7 +53,7 @@ class Log:
             found.append(piece)
             size += len(piece[2])
         cursor.seen_err += len(found)
-        return Part(found, end=cursor.seen_err >= len(self.pieces))
+        return LogChunk(found, end=cursor.seen_err >= len(self.pieces))
 
 
 def bytes_of(index: int) -> bytes:

@@ -12,7 +12,7 @@ from _pytest.assertion import rewrite
 
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.testing import engine, packages, run, wording
-from dmsweb.launch.testing.parts import Part
+from dmsweb.launch.testing.parts import Suite
 from dmsweb.launch.testing.release import run_parts
 from dmsweb.launch.testing.run import command, databases
 from tests.support import compiling
@@ -68,7 +68,7 @@ def test_a_part_that_fails_stops_no_other_and_all_are_in_one_table(
     checkout: Path, monkeypatch, capsys
 ) -> None:
     monkeypatch.setenv("DMS_BAD", "engine")
-    assert run_parts([Part("engine", "", []), Part("storage", "", [])], []) == 1
+    assert run_parts([Suite("engine", "", []), Suite("storage", "", [])], []) == 1
     rows = [line.split() for line in capsys.readouterr().out.splitlines()[1:]]
     assert [(*row[:4], row[-1]) for row in rows] == [
         ("engine", "0", "1", "0", "FAILED"),

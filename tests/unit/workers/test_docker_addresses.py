@@ -5,44 +5,44 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 
 from deployments.subnet.rules.wire import Share
-from workers.executors.docker.names.book import LATEST, Book, Entry, Page
-from workers.executors.docker.names.parts import Place
+from workers.executors.docker.names.parts import SegmentShare
+from workers.executors.docker.names.pools import LATEST, AddressPool, AddressPools, Entry
 from workers.executors.docker.names.routes import TABLES, captured, routes_in
 
 LATER = 1e6
 
 
-def page() -> Page:
-    return Page("id", "10.0.0.128/25")
+def pool() -> AddressPool:
+    return AddressPool("id", "10.0.0.128/25")
 
 
-def taken(found: Page, holder: str, *used: Entry, now: float = 0, key: str = "web") -> Entry:
+def taken(found: AddressPool, holder: str, *used: Entry, now: float = 0, key: str = "web") -> Entry:
     entry = found.take(holder, key, {one.address for one in used}, now)
     assert entry is not None
     return entry
 
 
 def test_an_instance_keeps_its_address_and_leaves_it_to_the_one_that_follows_its_end():
-    found = page()
+    found = pool()
     first = taken(found, "one").address
     assert taken(found, "db", key="db").address != first
     assert taken(found, "one").address == taken(found, "two").address == first
 
 
 def test_an_instance_beside_another_gets_a_new_address_without_the_names():
-    found = page()
+    found = pool()
     first = taken(found, "one")
     second = taken(found, "two", first)
     assert (second.address != first.address, second.named_at) == (True, None)
     assert taken(found, "three").address == first.address  # the second never served
 
 
-def share(*ranges: str) -> Place:
-    return Place(subnet="10.0.0.0/24", share=Share(ranges=ranges, router="10.0.0.254"))
+def share(*ranges: str) -> SegmentShare:
+    return SegmentShare(subnet="10.0.0.0/24", share=Share(ranges=ranges, router="10.0.0.254"))
 
 
 def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
-    found, place = page(), share("10.0.0.252/30")
+    found, place = pool(), share("10.0.0.252/30")
     given = [found.take(name, name, (), 0, place).address for name in ("one", "two")]
     assert given == ["10.0.0.252", "10.0.0.253"]  # the others are those of the router and of broadcasts
     assert found.take("three", "three", given, 1, place) is None
@@ -50,7 +50,7 @@ def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
 
 
 def test_an_address_that_has_left_the_share_is_not_given_out_again():
-    found = page()
+    found = pool()
     kept, lost = taken(found, "one").address, taken(found, "db", key="db").address
     place = share(f"{kept}/32", "10.0.0.252/30")
     assert found.take("one", "web", (), 1, place).address == kept
@@ -58,19 +58,19 @@ def test_an_address_that_has_left_the_share_is_not_given_out_again():
 
 
 def test_an_attempt_does_not_get_the_address_of_one_that_still_runs():
-    found = page()
+    found = pool()
     first = taken(found, "one")
     assert taken(found, "one", first).address != first.address
 
 
 def test_the_engine_chooses_when_the_node_has_no_address():
-    assert Page("id").take("one", "web", (), 0) is None
-    small = Page("id", "10.0.0.4/30")
+    assert AddressPool("id").take("one", "web", (), 0) is None
+    small = AddressPool("id", "10.0.0.4/30")
     assert [small.take(name, name, (), 0) is None for name in "abc"] == [False, False, True]
 
 
 def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neighbour():
-    found = page()
+    found = pool()
     entries = [taken(found, "0", now=0)]
     for number in range(1, 60):
         entries.append(taken(found, str(number), entries[-1], now=number))
@@ -82,27 +82,29 @@ def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neigh
 
 
 def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(tmp_path):
-    with Book(tmp_path / "book", tmp_path / "lock").changing("shop") as changed:
-        changed.range = page().range
+    with AddressPools(tmp_path / "pools", tmp_path / "lock").changing("shop") as changed:
+        changed.range = pool().range
         taken(changed, "one")
-    book = Book(tmp_path / "book", tmp_path / "lock")
-    assert book.read("shop") == changed
-    (tmp_path / "book" / "shop").write_text("{")
-    assert book.read("shop") == Page()
+    pools = AddressPools(tmp_path / "pools", tmp_path / "lock")
+    assert pools.read("shop") == changed
+    (tmp_path / "pools" / "shop").write_text("{")
+    assert pools.read("shop") == AddressPool()
 
 
 def test_a_fixed_address_goes_to_nobody_else_and_leaves_the_names_that_had_it():
-    page = Page("n", "10.0.0.0/29")
-    assert page.take("a1", "a", (), 0) == Entry("a1", "a", "10.0.0.1", 0, 0)
-    page.fixed = ["10.0.0.1", "10.0.0.2"]
-    assert page.take("a2", "a", (), 1) == Entry("a2", "a", "10.0.0.3", 1, 1)
-    page.fix("b1", "b", "10.0.0.1", 2)
-    assert [[one.address for one in page.named(key)] for key in "ab"] == [["10.0.0.3"], ["10.0.0.1"]]
+    pool = AddressPool("n", "10.0.0.0/29")
+    assert pool.take("a1", "a", (), 0) == Entry("a1", "a", "10.0.0.1", 0, 0)
+    pool.fixed = ["10.0.0.1", "10.0.0.2"]
+    assert pool.take("a2", "a", (), 1) == Entry("a2", "a", "10.0.0.3", 1, 1)
+    pool.fix("b1", "b", "10.0.0.1", 2)
+    assert [[one.address for one in pool.named(key)] for key in "ab"] == [["10.0.0.3"], ["10.0.0.1"]]
 
 
 def test_a_full_range_gives_out_the_oldest_address_that_no_container_has():
-    page = Page("n", "10.0.0.0/30", [Entry("a1", "a", "10.0.0.1", 0, 0), Entry("a2", "a", "10.0.0.2", 1, 1)])
-    assert page.take("a3", "a", {"10.0.0.2"}, 1000) == Entry("a3", "a", "10.0.0.1", None, 1000)
+    pool = AddressPool(
+        "n", "10.0.0.0/30", [Entry("a1", "a", "10.0.0.1", 0, 0), Entry("a2", "a", "10.0.0.2", 1, 1)]
+    )
+    assert pool.take("a3", "a", {"10.0.0.2"}, 1000) == Entry("a3", "a", "10.0.0.1", None, 1000)
 
 
 def test_a_subnet_may_cover_a_way_out_but_no_route_of_any_table():

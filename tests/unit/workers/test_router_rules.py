@@ -16,7 +16,7 @@ from workers.executors.docker.router.rules import names, settings
 from workers.executors.docker.router.rules.layout import (
     NOWHERE,
     Attachment,
-    Place,
+    RouterHost,
     layout_of,
     numbered,
     within,
@@ -24,7 +24,7 @@ from workers.executors.docker.router.rules.layout import (
 
 USUAL, BACK = Network("10.216.4.0/22"), Network("10.216.8.0/22")
 OUTSIDE = Attachment("outside", Network("172.18.0.0/16"), Address("172.18.0.1"))
-PLACE = Place(
+PLACE = RouterHost(
     15_000, OUTSIDE, {"": Attachment("usual", USUAL, USUAL[1]), "back": Attachment("back", BACK, BACK[1])}
 )
 
@@ -61,7 +61,7 @@ def test_no_plan_gives_a_peer_an_address_of_this_machine(seed):
         OUTSIDE.subnet,
         Network(USUAL[1]),
         Network(BACK[1]),
-        *(one for seat in layout.seats for one in seat.ranges),
+        *(one for interface in layout.interfaces for one in interface.ranges),
     ]
     assert [
         one for peer in layout.peers for one in peer.ranges if any(map(one.overlaps, (*own, *NOWHERE)))

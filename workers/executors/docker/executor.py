@@ -67,9 +67,9 @@ from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
+from workers.executors.docker.rules.endpoint import RESOLVER, Endpoint
 from workers.executors.docker.rules.healthcheck import image_check
 from workers.executors.docker.rules.limits import LIMITS
-from workers.executors.docker.rules.seat import RESOLVER, Seat
 from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
@@ -214,16 +214,16 @@ class DockerExecutor(Defaults):
             record=before_start,
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
-            seat=partial(self.firewall.seat, request, self._seat),
-            await_firewall=partial(self.firewall.cover_seat, request),
+            endpoint=partial(self.firewall.endpoint, request, self._endpoint),
+            await_firewall=partial(self.firewall.cover_endpoint, request),
         )
         launch.run()
 
-    def _seat(self, request: ExecutionRequest) -> Seat:
-        seat = self._names.seat(request)
-        if seat.others and seat.servers:
+    def _endpoint(self, request: ExecutionRequest) -> Endpoint:
+        endpoint = self._names.endpoint(request)
+        if endpoint.others and endpoint.servers:
             self._memberships.expect(request.network_of or request.deployment_id)
-        return seat
+        return endpoint
 
     def inspect(self, execution_id: str) -> Execution:
         """Return what the engine knows; the state is GONE when this node has no such container."""
@@ -313,7 +313,7 @@ class DockerExecutor(Defaults):
         return self._names.gap(request)
 
     def arrange(self, deployment_id: str, layout: Layout) -> None:
-        """Make the fronts and the names in the deployment's network what the layout says."""
+        """Make the load balancers and the names in the deployment's network what the layout says."""
         self._names.arrange(deployment_id, layout)
 
     def join(self, wish: Membership) -> Report:

@@ -15,7 +15,7 @@ from workers.executors.base import LABEL, Cause, ExternalContainer
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import BUILDS
 from workers.executors.docker.rules.state import moment
-from workers.executors.docker.usage import Place
+from workers.executors.docker.usage import RunningContainer
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class ExternalContainers:
         key = (container_id, str(item.get("State")))
         document = self._documents.get(key)
         host = (document or {}).get("HostConfig") or {}
-        place = Place.of(document) if document else None
+        place = RunningContainer.of(document) if document else None
         folders = usage.folders_of(place.pid, container_id, where) if place else None
         if place and folders is None:
             self._documents.pop(key)  # the container has restarted since: inspect it again next time

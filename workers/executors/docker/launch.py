@@ -24,8 +24,8 @@ from workers.executors.docker.images.platforms import chosen, inspected
 from workers.executors.docker.names.doubles import is_ambiguous
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
+from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
-from workers.executors.docker.rules.seat import Seat
 from workers.executors.docker.starting import connecting, subpaths, updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.executors.order import ExecutionRequest, Inside
@@ -70,8 +70,8 @@ class Launch:
         check: Mapping[str, Any] | None,
         record: Callable[[str], None],
         driver: nvidia.Driver,
-        seat: Callable[[], Seat],
-        await_firewall: Callable[[Seat], None],
+        endpoint: Callable[[], Endpoint],
+        await_firewall: Callable[[Endpoint], None],
     ) -> None:
         self._engine = engine
         self._networks = networks
@@ -86,14 +86,14 @@ class Launch:
         self._check = check
         self._record = record
         self._driver = driver
-        self._seat = seat
+        self._endpoint = endpoint
         self._await_firewall = await_firewall
         self._name = provision.container_name(request.node_did, request.execution_id)
         self._asked: dict[str, Any] = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
         self._nano_cpus = 0  # the limit that the container gets after its start
         self._refused: frozenset[str] = frozenset()  # the limits that the engine refused to this container
-        self._seated: Seat | None = None  # its place in the deployment's networks, if it has one
+        self._attached: Endpoint | None = None  # its place in the deployment's networks, if it has one
 
     def run(self) -> None:
         """Create and start the container, or adopt it. ExecutorError with a named cause when that fails."""
@@ -240,8 +240,8 @@ class Launch:
         if provision.host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
-            self._seated = self._seat()
-            return self._seated.network
+            self._attached = self._endpoint()
+            return self._attached.network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
         marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
@@ -265,7 +265,7 @@ class Launch:
     def _is_astray(self) -> bool:
         """Say whether the usual network may belong to another deployment by now, because this one has ended."""
         usual = any(not place.network.key for place in self._request.workload.attachments)
-        return bool(self._seated) and usual and self._networks.name(self._network_of) not in self._ends()
+        return bool(self._attached) and usual and self._networks.name(self._network_of) not in self._ends()
 
     def _document(self) -> dict[str, Any]:
         request = self._request
@@ -279,7 +279,7 @@ class Launch:
             host_config=gpu_options_on(self._engine, request.gpus, self._driver),
             log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
-            seat=self._seated,
+            endpoint=self._attached,
         )
         entrypoint = None
         if request.scripts:
@@ -296,7 +296,7 @@ class Launch:
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
             document["Labels"][provision.KEPT] = fingerprint(
-                request, "" if self._seated else network, self._bind_address, surroundings.host_config
+                request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
         if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:
             document["Labels"][NOTES] = "\n".join(told)
@@ -327,7 +327,7 @@ class Launch:
         with self._engine.errors("starting the container"):
             try:
                 # A deployment that had ended has new networks.
-                if self._seated and (resumed or self._seated.others):
+                if self._attached and (resumed or self._attached.others):
                     self._connect(container)
                 self._let_run(container)
             except APIError as error:
@@ -348,8 +348,8 @@ class Launch:
                 raise ExecutorError(Cause.START_FAILED, text) from error
 
     def _let_run(self, container: str) -> None:
-        if self._seated:
-            self._await_firewall(self._seated)
+        if self._attached:
+            self._await_firewall(self._attached)
         self._engine.client().start(container)
 
     def _connect(self, container: str, *, anew: bool = False) -> None:
@@ -359,11 +359,11 @@ class Launch:
 
     def _ends(self) -> dict[str, connecting.End]:
         """Return the container's ends by the names of their networks."""
-        assert self._seated is not None
-        first = self._asked["NetworkingConfig"]["EndpointsConfig"][self._seated.network]
+        assert self._attached is not None
+        first = self._asked["NetworkingConfig"]["EndpointsConfig"][self._attached.network]
         links = {"Links": first.get("Links", ())}
-        return {self._seated.network: first} | {
-            one.network: one.endpoint | links for one in self._seated.others
+        return {self._attached.network: first} | {
+            one.network: one.document | links for one in self._attached.others
         }
 
     def _existing(self) -> str | None:

@@ -92,7 +92,7 @@ FAULTS = (ExecutorError, DockerException, requests.RequestException, ValueError)
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class RunningContainer:
     """The id of a running container, its first process, and whether it uses the host's network."""
 
     container_id: str
@@ -100,7 +100,7 @@ class Place:
     host_network: bool = False
 
     @classmethod
-    def of(cls, document: Mapping[str, Any]) -> Place | None:
+    def of(cls, document: Mapping[str, Any]) -> RunningContainer | None:
         """Return the place of an inspected container, or None when it does not run."""
         state = document.get("State") or {}
         if not state.get("Running") or not state.get("Pid"):
@@ -114,7 +114,7 @@ class Meter:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._places: dict[str, Place] = {}
+        self._places: dict[str, RunningContainer] = {}
         self._failing = False
         self.disks = Disks()
 
@@ -151,7 +151,7 @@ class Meter:
             document = self._engine.fetch(f"/containers/{name}/json", timeout_s=NUMBERS.stats_timeout_s)
         except NotFound:
             return False
-        place = Place.of(document)
+        place = RunningContainer.of(document)
         if place is not None:
             self._places[key] = place
         return place is not None

@@ -22,7 +22,7 @@ class Tail:
 
     def __init__(self, path: Path, number: int) -> None:
         self.path, self.number = path, number
-        self.part: files.Part | None = None
+        self.part: files.OpenLog | None = None
         self.position = 0
         self.passed: int | None = None
         self.gap = 0

@@ -20,8 +20,8 @@ from workers.executors.vm.agent import Agent, AgentCommand
 from workers.executors.vm.console import Console
 from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
+from workers.executors.vm.forwarder import Forwarders
 from workers.executors.vm.guest import in_container
-from workers.executors.vm.porter import Porters
 from workers.probes.kvm import group_of_kvm
 
 
@@ -56,7 +56,7 @@ class VmExecutor(DockerExecutor):
         started = super().start(in_container(request, kvm_group=self._kvm_group))
         if started.state is not State.RUNNING:
             return started
-        if lacking := self._porters.start(request.deployment_id, self._container(request.execution_id)):
+        if lacking := self._forwarders.start(request.deployment_id, self._container(request.execution_id)):
             started = self.inspect(request.execution_id)
             if started.state is State.RUNNING:
                 note = f"others reach only its published ports and those in expose: {lacking}"
@@ -64,8 +64,8 @@ class VmExecutor(DockerExecutor):
         return started
 
     def remove(self, execution_id: str) -> None:
-        """Remove the guest with its porter. Harmless when they are gone."""
-        self._porters.remove(self._container(execution_id))
+        """Remove the guest with its port forwarder. Harmless when they are gone."""
+        self._forwarders.remove(self._container(execution_id))
         super().remove(execution_id)
 
     def listening(self, execution_id: str) -> frozenset[str] | None:
@@ -75,8 +75,8 @@ class VmExecutor(DockerExecutor):
         return found & {*(document["Config"].get("ExposedPorts") or ())} if found and document else found
 
     @cached_property
-    def _porters(self) -> Porters:
-        return Porters(self._engine, Tool(self._engine, self._node_did, self._image_lock))
+    def _forwarders(self) -> Forwarders:
+        return Forwarders(self._engine, Tool(self._engine, self._node_did, self._image_lock))
 
     @cached_property
     def _kvm_group(self) -> int | None:

@@ -20,7 +20,7 @@ from deployments.logs.cursor import Cursor, unpack
 from deployments.logs.query import LogQuery
 from deployments.logs.text import broken
 from deployments.models import Allocation
-from deployments.outside import Command, Part, Unopened
+from deployments.outside import Command, LogChunk, Unopened
 from node.models import Node
 from node.wake import node_queue
 from node.workers.rules import is_here
@@ -106,14 +106,14 @@ def log_of(
 
 def part_of(
     allocation: Allocation, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
-) -> Part:
+) -> LogChunk:
     """Return the next part of the log from the node's own log source, and move the cursor past it."""
     more = {"cursor": str(cursor), "most_bytes": most_bytes, "wait_s": wait_s}
     said = json.loads(b"".join(log_of(allocation, query, lambda: False, what="part", more=more)))
     moved = Cursor.parse(said["cursor"])
     for item in fields(Cursor):
         setattr(cursor, item.name, getattr(moved, item.name))
-    return Part(unpack(said["data"], 4 * NUMBERS.stream_part_text_bytes), said["end"])
+    return LogChunk(unpack(said["data"], 4 * NUMBERS.stream_part_text_bytes), said["end"])
 
 
 def _rest(

@@ -1,4 +1,4 @@
-"""Which instance has which names, where a front leads, and when an instance of an update is up."""
+"""Which instance has which names, where a load balancer leads, and when an instance of an update is up."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from deployments.rules.ports import PortBinding
 from node import wake
 from tests.unit.deployments import updating, world
 
-PLAIN, FRONTED = Naming("web", ("web",)), Naming("", (), fronted=True, of_front=("web",))
+PLAIN, BALANCED = Naming("web", ("web",)), Naming("", (), balanced=True, of_balancer=("web",))
 
 
 def member(key: str, naming: Naming = PLAIN, **facts: Any) -> Member:
@@ -34,7 +34,7 @@ def spec(name: str, params: dict[str, Any] | None = None, **more: Any) -> Alloca
     return AllocationSpec(name=name, type="service", executor="docker", workload=workload, **more)
 
 
-def test_the_front_gets_the_common_names_and_a_copy_keeps_its_own():
+def test_the_balancer_gets_the_common_names_and_a_copy_keeps_its_own():
     shared = {"network_aliases": ["api"]}
     assert naming_of(spec("web", shared), "www") == Naming("web", ("www", "api"))
     assert naming_of(spec("web-2", shared, copy_of="web"), "web-2") == Naming(
@@ -50,7 +50,7 @@ def test_a_successor_has_no_names_until_it_is_ready_or_alone():
     assert set(layout_of([member("old"), starting]).named) == {"old"}
     assert set(layout_of([member("old"), member("new", current=False)]).named) == {"old", "new"}
     assert set(layout_of([starting]).named) == {"new"}
-    assert layout_of([member("old"), starting]).fronts == ()
+    assert layout_of([member("old"), starting]).balancers == ()
 
 
 @pytest.mark.parametrize(
@@ -66,19 +66,19 @@ def test_a_successor_has_no_names_until_it_is_ready_or_alone():
         ({"running": False}, {"running": False}, ()),
     ],
 )
-def test_a_front_leads_to_the_best_instances_that_run(old, new, targets):
-    (front,) = layout_of([member("old", FRONTED, **old), member("new", FRONTED, **new)]).fronts
-    assert front.targets == targets
+def test_a_balancer_leads_to_the_best_instances_that_run(old, new, targets):
+    (balancer,) = layout_of([member("old", BALANCED, **old), member("new", BALANCED, **new)]).balancers
+    assert balancer.targets == targets
 
 
-def test_a_front_changes_its_ports_only_when_the_successor_takes_over():
+def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
     before, after = (PortBinding(8080, 80),), (PortBinding(8080, 81),)
-    beside = [member("old", FRONTED, ports=before), member("new", FRONTED, ports=after, current=False)]
+    beside = [member("old", BALANCED, ports=before), member("new", BALANCED, ports=after, current=False)]
     over = [
-        member("old", FRONTED, ports=before, current=False, leaving=True),
-        member("new", FRONTED, ports=after),
+        member("old", BALANCED, ports=before, current=False, leaving=True),
+        member("new", BALANCED, ports=after),
     ]
-    assert [layout_of(members).fronts[0].ports for members in (beside, over)] == [before, after]
+    assert [layout_of(members).balancers[0].ports for members in (beside, over)] == [before, after]
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ from tests.unit.deployments import world
 PACK = """
 import sys
 from pathlib import Path
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.files.scan import scan
 
 if __name__ == "__main__":
@@ -41,9 +41,9 @@ else:
     from dmsweb.cli.files.compose import converted
 
 def pack(folder, keep):
-    luggage = Luggage()
-    text = converted([str(folder / "compose.yaml")], folder, luggage=luggage).text
-    for (place, _, _), packed in luggage._found.items():
+    uploads = Uploads()
+    text = converted([str(folder / "compose.yaml")], folder, uploads=uploads).text
+    for (place, _, _), packed in uploads._found.items():
         later = {}
         if hasattr(packed, "for_image"):
             later = {"dated": not packed.for_image, "owned": packed.owned, "for_image": packed.for_image}

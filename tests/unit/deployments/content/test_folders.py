@@ -17,7 +17,7 @@ from deployments.ensemble.parts import for_release
 from deployments.translate.compose import translate
 from deployments.translate.notes import Translation
 from dmsweb.cli.files.compose import converted
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.content.conftest import COMPOSE
 from tests.unit.deployments.content.project import Project
@@ -32,7 +32,7 @@ def translated(folder: Path, **services: Any) -> Translation:
     }
     file = folder / "compose.yaml"
     file.write_text(json.dumps({"name": "p", "services": whole, "configs": {"c": {"content": "text"}}}))
-    return converted([str(file)], folder, luggage=Luggage())
+    return converted([str(file)], folder, uploads=Uploads())
 
 
 def mounted(done: Translation, name: str) -> dict[str, str]:

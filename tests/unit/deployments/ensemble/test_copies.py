@@ -143,6 +143,6 @@ def test_another_number_changes_nothing_that_stays(counts: list[int], web: Any, 
         assert len(before.keys() & after.keys()) == min(count, 1 + len(others)) + 1
         changed = {name for name in before.keys() & after.keys() if before[name].hash != after[name].hash}
         # Only a front can hold a fixed port for several copies, and a container cannot hand it over.
-        gives_port = public and count > 1 and not first.fronted
+        gives_port = public and count > 1 and not first.balanced
         assert changed == ({first.name} if gives_port else set())
         running = new

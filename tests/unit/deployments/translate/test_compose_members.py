@@ -12,7 +12,7 @@ import pytest
 from deployments.translate import Translation, translate
 from deployments.translate.project.shape import SILENT, general_of
 from dmsweb.cli.files.compose import converted
-from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.translate.test_compose_table import SERVICE
 
@@ -214,7 +214,7 @@ def translated(folder: Path, general: str, members: dict[str, Any]) -> Translati
     around |= AROUND.get(general, {})
     node |= members
     return converted(
-        ["compose.yaml"], folder, content=json.dumps(document).encode(), profiles=["p"], luggage=Luggage()
+        ["compose.yaml"], folder, content=json.dumps(document).encode(), profiles=["p"], uploads=Uploads()
     )
 
 

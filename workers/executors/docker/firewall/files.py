@@ -30,7 +30,7 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The table that a `shift` of the watchman keeps: a digest of its rules, and one of each network by its name."""
+    """The table that a `shift` of the watchdog keeps: a digest of its rules, and one of each network by its name."""
 
     shift: str = ""
     digest: str = ""

@@ -18,7 +18,7 @@ from workers.executors.docker.firewall.proof import Prover
 from workers.executors.docker.firewall.table import USUAL, Table
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules.container import PASSING, host_network
-from workers.executors.docker.rules.seat import Seat
+from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.order import ExecutionRequest
 
 # The values of the label `dms.executor` of containers that run a workload's code. That of a build has no label.
@@ -118,22 +118,22 @@ class Firewall:
             if egress.guarded:
                 raise
 
-    def seat(self, request: ExecutionRequest, take: Callable[[ExecutionRequest], Seat]) -> Seat:
+    def endpoint(self, request: ExecutionRequest, take: Callable[[ExecutionRequest], Endpoint]) -> Endpoint:
         """Return the place that `take` gives an execution. Rules of its own load while its container is created."""
 
         def load_early() -> None:
-            with suppress(ExecutorError):  # `cover_seat` tells it
-                self.cover(deployment_id, _networks_of(seat))
+            with suppress(ExecutorError):  # `cover_endpoint` tells it
+                self.cover(deployment_id, _networks_of(endpoint))
 
         deployment_id = self._expect(request)
-        seat = take(request)
-        if request.egress.guarded and (request.egress != USUAL or seat.others):
+        endpoint = take(request)
+        if request.egress.guarded and (request.egress != USUAL or endpoint.others):
             threading.Thread(target=load_early, name="firewall", daemon=True).start()
-        return seat
+        return endpoint
 
-    def cover_seat(self, request: ExecutionRequest, seat: Seat) -> None:
+    def cover_endpoint(self, request: ExecutionRequest, endpoint: Endpoint) -> None:
         """Return when a container may start at this place. ExecutorError if it may not."""
-        self.cover(self._expect(request), _networks_of(seat))
+        self.cover(self._expect(request), _networks_of(endpoint))
 
     def network(self, request: ExecutionRequest) -> str:
         """Return the usual network of the request's own deployment, ready for a container."""
@@ -183,7 +183,7 @@ class Firewall:
             tampered = False
             if self.in_use:
                 self._table.load()
-                if tampered := bool(self._files.loaded()) and self._table.watchman.saw_tampering():
+                if tampered := bool(self._files.loaded()) and self._table.watchdog.saw_tampering():
                     self._table.load(anew=True)
         orders = {key: self._files.order(key) for key in sorted(egresses)}
         return Sight(tampered, tuple(key for key, order in orders.items() if order and order.spared))
@@ -208,5 +208,5 @@ class Firewall:
         return len(stopped)
 
 
-def _networks_of(seat: Seat) -> list[str]:
-    return [one.network for one in (seat, *seat.others)]
+def _networks_of(endpoint: Endpoint) -> list[str]:
+    return [one.network for one in (endpoint, *endpoint.others)]

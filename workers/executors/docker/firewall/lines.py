@@ -1,4 +1,4 @@
-"""The two ways to the watchman's shell. Each sends it a script, and yields what it prints from then on."""
+"""The two ways to the watchdog's shell. Each sends it a script, and yields what it prints from then on."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from node.firewall.rules.egress import Proof
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.table import Table
-from workers.executors.docker.firewall.watchman import IMAGE, document
+from workers.executors.docker.firewall.watchdog import IMAGE, document
 from workers.executors.docker.images import base
 from workers.executors.docker.names.doubles import network_inspect
 from workers.executors.docker.network import PROOF, Networks, locked, network_name
@@ -116,11 +116,11 @@ class Prover:
                 False, f"the test's listener at {target} does not answer the machine itself", OTHERS_HINT
             )
         with self._table.turn():
-            before = self._table.watchman.counted()
+            before = self._table.watchdog.counted()
         if word.encode() in client.exec_start(client.exec_create(guest, ["sh", "-c", DIAL, target])["Id"]):
             return Proof(False, "a test guest has reached this machine", OTHERS_HINT)
         with self._table.turn():
-            if self._table.watchman.counted() <= before:
+            if self._table.watchdog.counted() <= before:
                 return Proof(False, "the packets of a test guest do not pass the node's rules", OTHERS_HINT)
         return Proof(True)
 

@@ -15,7 +15,7 @@ from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall import bridges, rules
 from workers.executors.docker.firewall.files import Files, Loaded
-from workers.executors.docker.firewall.watchman import Watchman
+from workers.executors.docker.firewall.watchdog import Watchdog
 from workers.executors.docker.names.doubles import network_inspect
 from workers.executors.docker.names.routes import RESOLVERS
 from workers.executors.docker.names.subnets import of_machine
@@ -38,11 +38,11 @@ class Table:
         self._files = files
         self._node_did = node_did
         self._lock = home / "run" / "firewall.lock"
-        self.watchman = Watchman(engine, node_did, home)
+        self.watchdog = Watchdog(engine, node_did, home)
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Keep the node's other threads and processes from the table and the watchman."""
+        """Keep the node's other threads and processes from the table and the watchdog."""
         with locked(self._lock):
             try:
                 with self._engine.errors("the engine"):
@@ -61,7 +61,7 @@ class Table:
     def holds(self, names: Collection[str], egress: Egress) -> bool:
         """Say whether the table gives these networks this egress. The caller has the turn."""
         loaded = self._files.loaded()
-        if loaded is None or not loaded.shift or loaded.shift != self.watchman.shift():
+        if loaded is None or not loaded.shift or loaded.shift != self.watchdog.shift():
             return False
         for name in names:
             with suppress(NotFound):  # the start finds that out, makes it again, and asks again
@@ -97,19 +97,19 @@ class Table:
         except ExecutorError as error:
             if not error.transient or error.cause is Cause.ENGINE_UNREACHABLE:
                 raise
-            self._load(anew=True)  # with a new watchman
+            self._load(anew=True)  # with a new watchdog
 
     def _load(self, *, anew: bool) -> None:
         wanted, loaded = self.wanted(), self._files.loaded()
         if not wanted:
             if loaded is not None:
-                self.watchman.dismiss()
+                self.watchdog.dismiss()
                 self._files.note(None)
             return
         if loaded is None:
             self._doubt()  # whoever comes after a killed worker finds that there is something to remove
-        shift = self.watchman.on_duty()
-        listings = self.watchman.listings()
+        shift = self.watchdog.on_duty()
+        listings = self.watchdog.listings()
         around, guarded = self._surroundings(listings), list(wanted.values())
         first, second = (
             rules.ruleset(
@@ -121,8 +121,8 @@ class Table:
         now = Loaded(shift, _digest(first), networks)
         if changes := anew or loaded is None or (loaded.shift, loaded.digest) != (shift, now.digest):
             self._doubt()
-            self.watchman.load(first, second)
-        self.watchman.unlatch(rules.latched(guarded, listings))
+            self.watchdog.load(first, second)
+        self.watchdog.unlatch(rules.latched(guarded, listings))
         if changes or now != loaded:
             with suppress(ExecutorError):  # on a full disk each start loads the table
                 self._files.note(now)

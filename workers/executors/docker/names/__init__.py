@@ -1,1 +1,1 @@
-"""The names, addresses and fronts of a deployment's containers, and how they pass from one to the next."""
+"""The names, addresses and load balancers of a deployment's containers, and how they pass from one to the next."""

@@ -21,9 +21,9 @@ from workers.executors.base import Cause, ExecutorError, Membership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.names import lookups, routes
-from workers.executors.docker.names.parts import Part, Parts, Place
+from workers.executors.docker.names.endpoints import Endpoints, Listed
+from workers.executors.docker.names.parts import MachineShare, Parts, SegmentShare
 from workers.executors.docker.names.residents import Resident, Residents
-from workers.executors.docker.names.seats import Listed, Seats
 from workers.executors.docker.names.separate import Bridge, Bridges
 from workers.executors.docker.names.subnets import pool_here, subnets_of
 from workers.executors.docker.names.tool import Tool
@@ -42,23 +42,23 @@ class Present:
     residents: Sequence[Resident]
 
     def is_used(self, key: str) -> bool:
-        """Say whether an instance or a front is in a segment."""
+        """Say whether an instance or a load balancer is in a segment."""
         return any(key in one.addresses for one in self.residents)
 
-    def fitting(self, places: Mapping[str, Place]) -> dict[str, Place]:
+    def fitting(self, places: Mapping[str, SegmentShare]) -> dict[str, SegmentShare]:
         """Return those of the places whose bridges have their subnets."""
         return {key: one for key, one in places.items() if self.subnets.get(key) == one.subnet}
 
     def holdings(self) -> Iterator[Holding]:
         """Yield the segments in which the node has given out addresses."""
         for key, subnet in self.subnets.items():
-            held = {one.addresses[key] for one in self.residents if one.seated and key in one.addresses}
+            held = {one.addresses[key] for one in self.residents if one.attached and key in one.addresses}
             if held:
                 yield Holding(segment=Segment(key=key, subnet=subnet), addresses=tuple(sorted(held)))
 
     def names(self) -> tuple[Name, ...]:
         """Return the names that lead to these addresses, always in the same order."""
-        found = {name for one in self.residents if one.seated for name in one.names}
+        found = {name for one in self.residents if one.attached for name in one.names}
         return tuple(sorted(found, key=lambda one: (one.segment, one.name, one.address)))
 
 
@@ -71,7 +71,7 @@ class Memberships:
         self._networks = firewall.networks
         self._locks = home / "run"
         self._bridges = Bridges(engine, firewall.networks, node_did)
-        self._seats = Seats(engine, home)
+        self._endpoints = Endpoints(engine, home)
         self._parts = Parts(home)
         self._residents = Residents(engine)
         self._routers = Routers(engine, node_did, home)
@@ -166,12 +166,12 @@ class Memberships:
 
     def _too_old(self, present: Present) -> str:
         """Return why a network of an earlier release cannot serve, or "". The engine chooses all its addresses."""
-        alone = present.is_used("") and not any(one.seated for one in present.residents)
-        return TOO_OLD if alone and not self._seats.page(present.bridges[""]).range else ""
+        alone = present.is_used("") and not any(one.attached for one in present.residents)
+        return TOO_OLD if alone and not self._endpoints.pool(present.bridges[""]).range else ""
 
     def _settle(
-        self, wish: Membership, wanted: Mapping[str, Place], present: Present
-    ) -> tuple[Present, dict[str, Place]]:
+        self, wish: Membership, wanted: Mapping[str, SegmentShare], present: Present
+    ) -> tuple[Present, dict[str, SegmentShare]]:
         """Make the bridges that are missing. Return what is there then, and the places that the machine can have."""
         networks = {one.key: one for one in (USUAL, *wish.networks)}
         other = [key for key, one in wanted.items() if present.subnets.get(key) != one.subnet]
@@ -215,7 +215,7 @@ class Memberships:
             if error.cause is Cause.ENGINE_UNREACHABLE:
                 raise
 
-    def _route(self, wish: Membership, places: dict[str, Place], present: Present) -> Report:
+    def _route(self, wish: Membership, places: dict[str, SegmentShare], present: Present) -> Report:
         """Have the router, and let the containers ask it for names."""
         deployment_id = wish.deployment_id
         part = self._store(deployment_id, places=places, member_id=wish.member_id, left=False)
@@ -237,7 +237,7 @@ class Memberships:
         """Return the segments of each container that is in several, or is about to be, by its addresses."""
         booked: dict[str, dict[str, IPv4Address]] = {}
         for key, bridge in present.bridges.items():
-            for entry in (one for one in self._seats.book.read(bridge.page).entries if one.holder):
+            for entry in (one for one in self._endpoints.pools.read(bridge.pool).entries if one.holder):
                 booked.setdefault(entry.holder, {})[key] = IPv4Address(entry.address)
         several = (
             one for one in (*(one.addresses for one in present.residents), *booked.values()) if len(one) > 1
@@ -263,28 +263,30 @@ class Memberships:
         self._wishes.pop(deployment_id, None)
         self._residents.forget(deployment_id)
 
-    def _store(self, deployment_id: str, **changes: object) -> Part:
-        part = (self._parts.stored(deployment_id) or Part(since=time.time())).model_copy(update=changes)
+    def _store(self, deployment_id: str, **changes: object) -> MachineShare:
+        part = (self._parts.stored(deployment_id) or MachineShare(since=time.time())).model_copy(
+            update=changes
+        )
         self._parts.store(deployment_id, part)
         return part
 
 
-def _places(wish: Membership) -> dict[str, Place]:
+def _places(wish: Membership) -> dict[str, SegmentShare]:
     """Return the places that the plan gives the machine. It makes no bridge for a network that its work lacks."""
     member, known = wish.plan.member(wish.member_id), {one.key for one in (USUAL, *wish.networks)}
     subnets = {one.key: one.subnet for one in wish.plan.segments if one.key in known}
     shares = (one for one in (member.shares if member else ()) if one.segment in subnets)
-    return {one.segment: Place(subnet=subnets[one.segment], share=one) for one in shares}
+    return {one.segment: SegmentShare(subnet=subnets[one.segment], share=one) for one in shares}
 
 
-def _alone(member_id: str, places: Mapping[str, Place]) -> Plan:
+def _alone(member_id: str, places: Mapping[str, SegmentShare]) -> Plan:
     """Return the plan of a router without peers, which serves only as a name server."""
     segments = tuple(Segment(key=key, subnet=one.subnet) for key, one in places.items())
     member = Member(id=member_id, shares=tuple(one.share for one in places.values()))
     return Plan(generation=1, segments=segments, members=(member,))
 
 
-def _with_own(plan: Plan, places: Mapping[str, Place], own: Sequence[Name]) -> Plan:
+def _with_own(plan: Plan, places: Mapping[str, SegmentShare], own: Sequence[Name]) -> Plan:
     """Return the plan with the machine's own names as they are now. The plan has them only a moment later."""
 
     def is_own(name: Name) -> bool:

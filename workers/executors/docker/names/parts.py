@@ -13,24 +13,24 @@ from deployments.subnet.rules.wire import Share, Value
 from workers.executors.base import Cause, ExecutorError
 
 
-class Place(Value):
+class SegmentShare(Value):
     """A segment as the plan wants it here: its subnet, and the addresses that this machine may give out."""
 
     subnet: IPv4Network
     share: Share
 
     def addresses(self) -> Iterator[str]:
-        """Yield the addresses for instances and fronts."""
+        """Yield the addresses for instances and load balancers."""
         barred = (self.share.router, self.subnet[0], self.subnet[-1])
         return (str(one) for part in self.share.ranges for one in part if one not in barred)
 
     def has(self, address: str) -> bool:
-        """Say whether an instance or a front may have an address."""
+        """Say whether an instance or a load balancer may have an address."""
         parsed = IPv4Address(address)
         return parsed != self.share.router and any(parsed in part for part in self.share.ranges)
 
 
-class Part(Value):
+class MachineShare(Value):
     """The `places` of a machine by the keys of their segments, and since when it is a member.
 
     `led` says where the lookups of running containers were led after their start, by the ids of the containers.
@@ -40,7 +40,7 @@ class Part(Value):
     since: float
     member_id: str = ""
     left: bool = False
-    places: dict[str, Place] = {}
+    places: dict[str, SegmentShare] = {}
     led: dict[str, str] = {}
 
 
@@ -50,23 +50,23 @@ class Parts:
     def __init__(self, home: Path) -> None:
         self._folder = home / "work" / "subnets"
 
-    def of(self, deployment_id: str) -> Part | None:
+    def of(self, deployment_id: str) -> MachineShare | None:
         """Return the machine's part; None if it is no member."""
         part = self.stored(deployment_id)
         return part if part and not part.left else None
 
-    def stored(self, deployment_id: str) -> Part | None:
+    def stored(self, deployment_id: str) -> MachineShare | None:
         """Return the machine's part, also if it has left."""
         with suppress(FileNotFoundError, ValidationError):
-            return Part.model_validate_json((self._folder / deployment_id).read_bytes())
+            return MachineShare.model_validate_json((self._folder / deployment_id).read_bytes())
         return None
 
-    def place(self, deployment_id: str, key: str) -> Place | None:
+    def place(self, deployment_id: str, key: str) -> SegmentShare | None:
         """Return the machine's place in one segment."""
         part = self.of(deployment_id)
         return part.places.get(key) if part else None
 
-    def store(self, deployment_id: str, part: Part) -> None:
+    def store(self, deployment_id: str, part: MachineShare) -> None:
         """Replace the machine's part."""
         if part == self.stored(deployment_id):
             return

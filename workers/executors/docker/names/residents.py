@@ -15,10 +15,10 @@ from pydantic import ValidationError
 from deployments.subnet.rules.wire import DOMAIN, Name
 from workers.executors.base import EXECUTOR, LABEL
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.seats import Listed
+from workers.executors.docker.names.endpoints import Listed
 from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.rules.container import PASSING
-from workers.executors.docker.rules.seat import KEY, RESOLVER
+from workers.executors.docker.rules.endpoint import KEY, RESOLVER
 
 # A container that was created holds its address already.
 PRESENT: Final = ("created", "running", "paused", "restarting")
@@ -27,7 +27,7 @@ _INTERNAL: Final = re.compile(rf"(.+)\.{DOMAIN}")
 
 @dataclass(frozen=True, slots=True)
 class Resident:
-    """A container of an instance or a front. Its `addresses` are by the keys of the segments.
+    """A container of an instance or a load balancer. Its `addresses` are by the keys of the segments.
 
     `stamp` changes whenever the engine gives it new links. `servers` are the name servers with which it was created.
     """
@@ -41,7 +41,7 @@ class Resident:
     servers: tuple[str, ...] = ()
 
     @property
-    def seated(self) -> bool:
+    def attached(self) -> bool:
         """Whether the node has chosen its addresses. Those that the engine chooses mean nothing on other machines."""
         return KEY in self.labels
 

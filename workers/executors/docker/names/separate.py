@@ -37,7 +37,7 @@ class Bridge:
     name: str
 
     @property
-    def page(self) -> str:
+    def pool(self) -> str:
         """The name under which the node keeps its addresses."""
         return f"{self.deployment_id}.{self.key}" if self.key else self.deployment_id
 

@@ -20,7 +20,7 @@ from workers.executors.docker.network import locked
 from workers.executors.docker.router.container import CARRIER, IMAGE, ROUTER, TUN, Container, Found, Outside
 from workers.executors.docker.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
 from workers.executors.docker.router.rules import settings
-from workers.executors.docker.router.rules.layout import NOWHERE, Place, layout_of, shares_of, within
+from workers.executors.docker.router.rules.layout import NOWHERE, RouterHost, layout_of, shares_of, within
 from workers.executors.docker.router.rules.names import Views
 
 KERNEL_MODULE: Final = Path("/sys/module/wireguard")
@@ -104,7 +104,7 @@ class Routers:
                 if container.connect(found, wanted, self._outside.name):
                     found = _existing(container)
                 attachments = {key: found.attachment(name) for key, name in seated.items()}
-                place = Place(identity.port, found.attachment(self._outside.name), attachments)
+                place = RouterHost(identity.port, found.attachment(self._outside.name), attachments)
                 layout = layout_of(plan, member_id, identity.public_key, place)
                 files = settings.files(layout, identity.private_key, plan.names, views or {})
                 status = _loaded(container, files, status)

@@ -25,10 +25,10 @@ from deployments.ensemble.workload.records import json_of
 from deployments.formats.archives import dated, opened
 from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
+from workers.executors.docker.rules.endpoint import Endpoint, bindings, hostname, names_in
 from workers.executors.docker.rules.healthcheck import OFF
 from workers.executors.docker.rules.mounts import mount_document
 from workers.executors.docker.rules.rights import rights
-from workers.executors.docker.rules.seat import Seat, bindings, hostname, names_in
 from workers.executors.order import ExecutionRequest
 
 COPIED_BYTES = 1 << 20
@@ -152,7 +152,7 @@ class Surroundings:
     host_config: Mapping[str, Any]
     log_driver: str = "local"
     ram_total_bytes: int = 0
-    seat: Seat | None = None  # by default all its names, at any address
+    endpoint: Endpoint | None = None  # by default all its names, at any address
 
 
 def container_name(node_did: str, execution_id: str) -> str:
@@ -211,19 +211,19 @@ def container(
     image = request.image_id or workload.image
     if not image:
         raise ExecutorError(Cause.START_FAILED, "execution.image is missing; give an image like alpine:3")
-    seat = surroundings.seat or Seat(names_in(request))
+    endpoint = surroundings.endpoint or Endpoint(names_in(request))
     document: dict[str, Any] = {
         "Image": image,
-        "Hostname": hostname(request, seat),
+        "Hostname": hostname(request, endpoint),
         "Env": list(workload.environment),
-        "Labels": labels(request) | seat.labels | ({HEALTHCHECK: json.dumps(check)} if check else {}),
+        "Labels": labels(request) | endpoint.labels | ({HEALTHCHECK: json.dumps(check)} if check else {}),
         "Healthcheck": OFF,
         "ExposedPorts": {f"{port.private}/{port.protocol}": {} for port in request.ports}
         | {f"{port}/tcp": {} for port in workload.expose},
-        "HostConfig": _host_config(request, surroundings, publishes=seat.publishes),
+        "HostConfig": _host_config(request, surroundings, publishes=endpoint.publishes),
     } | _as_they_are(workload, "")
-    if seat.servers:
-        document["HostConfig"]["Dns"] = list(seat.servers)
+    if endpoint.servers:
+        document["HostConfig"]["Dns"] = list(endpoint.servers)
     if entrypoint is not None:
         document |= {"Entrypoint": list(entrypoint), "Cmd": []}
     else:
@@ -236,13 +236,13 @@ def container(
         document["OpenStdin"] = True
         document["StdinOnce"] = workload.stdin_once
     if not host_network(request):
-        endpoint = seat.endpoint
+        settings = endpoint.document
         if links := workload.links:
-            endpoint["Links"] = [link for text in links for link in (text, f"{text}.internal")]
+            settings["Links"] = [link for text in links for link in (text, f"{text}.internal")]
         if workload.mac_address:
             # Engines before API 1.44 read it at the container, later ones at its network.
-            endpoint["MacAddress"] = document["MacAddress"] = workload.mac_address
-        document["NetworkingConfig"] = {"EndpointsConfig": {surroundings.network: endpoint}}
+            settings["MacAddress"] = document["MacAddress"] = workload.mac_address
+        document["NetworkingConfig"] = {"EndpointsConfig": {surroundings.network: settings}}
     if surroundings.network == NO_NETWORK or surroundings.network.startswith(OF_CONTAINER):
         # The engine refuses these members: names, name servers and ports are those of the other container.
         document = {key: value for key, value in document.items() if key not in OWN_NETWORK}
@@ -254,7 +254,7 @@ def container(
 
 def notes(request: ExecutionRequest, surroundings: Surroundings) -> list[str]:
     """Return a sentence for each option that the container gets otherwise than it asked."""
-    found = list(surroundings.seat.notes if surroundings.seat else ())
+    found = list(surroundings.endpoint.notes if surroundings.endpoint else ())
     if request.of_other_site and request.workload.labels:
         found.append("its labels are not set: programs on this machine take orders only from its own people")
     asked = request.workload.pids_limit

@@ -1,4 +1,4 @@
-"""Reads a plan from the position of one router: its own seats, its peers, and what it passes on for others.
+"""Reads a plan from the position of one router: its own interfaces, its peers, and what it passes on for others.
 
 The plan may come from another site. Anything in it that contradicts the rest is left out here, so that the later steps
 write only settings that the kernel accepts.
@@ -31,7 +31,7 @@ class Attachment:
 
 
 @dataclass(frozen=True)
-class Place:
+class RouterHost:
     """The surroundings of a router: its UDP port, the network of its encrypted side, and its bridges by segment."""
 
     port: int
@@ -40,7 +40,7 @@ class Place:
 
 
 @dataclass(frozen=True)
-class Seat:
+class Interface:
     """A segment in which the router's machine has a share. It has no `bridge` while nothing runs in it here."""
 
     key: str
@@ -87,10 +87,10 @@ class Passage:
 class Layout:
     """Everything that one router has to do. Other routers reach it at `address` within the tunnels."""
 
-    place: Place
+    place: RouterHost
     address: IPv4Address | None = None
     host: bool = False
-    seats: tuple[Seat, ...] = ()
+    interfaces: tuple[Interface, ...] = ()
     peers: tuple[Peer, ...] = ()
     passages: tuple[Passage, ...] = ()
     forwards: tuple[Forward, ...] = ()
@@ -132,14 +132,14 @@ def _subnets(plan: Plan) -> dict[str, IPv4Network]:
     return found
 
 
-def layout_of(plan: Plan, member_id: str, public_key: str, place: Place) -> Layout:
+def layout_of(plan: Plan, member_id: str, public_key: str, place: RouterHost) -> Layout:
     """Return the work of a member's router. A router without a share has none."""
     shares = {member.id: shares_of(plan, member.id) for member in plan.members}
     me, subnets = plan.member(member_id), _subnets(plan)
     if me is None or not shares[member_id]:
         return Layout(place)
-    seats = tuple(
-        Seat(key, subnets[key], share.router, share.ranges, place.bridges.get(key))
+    interfaces = tuple(
+        Interface(key, subnets[key], share.router, share.ranges, place.bridges.get(key))
         for key, share in shares[member_id].items()
     )
     addresses = {
@@ -147,21 +147,23 @@ def layout_of(plan: Plan, member_id: str, public_key: str, place: Place) -> Layo
         for member in plan.members
         if shares[member.id] and member.via is None
     }
-    reading = _Reading(plan, me, seats, shares, addresses, numbered(addresses, RELAY_PORTS), place)
+    reading = _Reading(plan, me, interfaces, shares, addresses, numbered(addresses, RELAY_PORTS), place)
     peers = tuple(reading.peers(public_key))
     passages = tuple(reading.passages({peer.member for peer in peers}))
-    return Layout(place, seats[0].address, me.host, seats, peers, passages, tuple(_forwards(plan, seats)))
+    return Layout(
+        place, interfaces[0].address, me.host, interfaces, peers, passages, tuple(_forwards(plan, interfaces))
+    )
 
 
 @dataclass(frozen=True)
 class _Reading:
     plan: Plan
     me: Member
-    seats: tuple[Seat, ...]
+    interfaces: tuple[Interface, ...]
     shares: Mapping[str, Mapping[str, Share]]
     addresses: Mapping[str, IPv4Address]
     ports: Mapping[str, int]
-    place: Place
+    place: RouterHost
 
     def peers(self, own_key: str) -> Iterator[Peer]:
         keys, members = {own_key}, {self.me.id}
@@ -191,18 +193,20 @@ class _Reading:
         found = [
             network
             for holder in holders
-            for seat in self.seats
-            if (share := self.shares[holder].get(seat.key))
+            for interface in self.interfaces
+            if (share := self.shares[holder].get(interface.key))
             for network in share.ranges
         ]
         if address := self.addresses.get(member.id):
             found.append(IPv4Network(address))
-        own = [network for seat in self.seats for network in (*seat.ranges, *_gateway(seat))]
+        own = [
+            network for interface in self.interfaces for network in (*interface.ranges, *_gateway(interface))
+        ]
         own.append(self.place.outside.subnet)
         return tuple(collapse_addresses(one for one in found if not any(map(one.overlaps, own))))
 
     def _direct(self, member: Member) -> tuple[Endpoint, ...]:
-        inside = (*NOWHERE, self.place.outside.subnet, *(seat.subnet for seat in self.seats))
+        inside = (*NOWHERE, self.place.outside.subnet, *(interface.subnet for interface in self.interfaces))
         return tuple(dict.fromkeys(one for one in member.endpoints if not within(one.host, inside)))
 
     def _relay(self, member: Member) -> Endpoint | None:
@@ -229,11 +233,11 @@ def _canonical(key: str) -> bool:
     return any(raw) and base64.b64encode(raw).decode() == key
 
 
-def _gateway(seat: Seat) -> list[IPv4Network]:
-    return [IPv4Network(seat.bridge.gateway)] if seat.bridge else []
+def _gateway(interface: Interface) -> list[IPv4Network]:
+    return [IPv4Network(interface.bridge.gateway)] if interface.bridge else []
 
 
-def _forwards(plan: Plan, seats: Iterable[Seat]) -> Iterator[Forward]:
+def _forwards(plan: Plan, interfaces: Iterable[Interface]) -> Iterator[Forward]:
     """Yield each old address with the last one of its holder, who may have moved several times."""
     named = {name.address for name in plan.names}
     steps = {forward.old: forward.new for forward in plan.forwards if forward.old not in named}
@@ -242,7 +246,10 @@ def _forwards(plan: Plan, seats: Iterable[Seat]) -> Iterator[Forward]:
         while last in steps and last not in passed:
             passed.add(last)
             last = steps[last]
-        for seat in seats:
-            usable = (one in seat.subnet and one not in (*seat.reserved, seat.address) for one in (old, last))
+        for interface in interfaces:
+            usable = (
+                one in interface.subnet and one not in (*interface.reserved, interface.address)
+                for one in (old, last)
+            )
             if last not in passed and all(usable):
                 yield Forward(old=old, new=last)

@@ -33,10 +33,10 @@ class View:
 
 def views_of(layout: Layout, segments_by_asker: Views) -> tuple[View, ...]:
     """Return a view for each segment, and one for each combination in which a container or a client is."""
-    keys = {seat.key for seat in layout.seats}
+    keys = {interface.key for interface in layout.interfaces}
     combined: dict[tuple[str, ...], list[IPv4Address]] = defaultdict(list)
     for asker, segments in sorted({**segments_by_asker, **_of_clients(layout)}.items()):
-        if len(segments & keys) > 1 and within(asker, (seat.subnet for seat in layout.seats)):
+        if len(segments & keys) > 1 and within(asker, (interface.subnet for interface in layout.interfaces)):
             combined[tuple(sorted(segments & keys))].append(asker)
     wanted = sorted(combined.items())[:COMBINED_MAX] + [((key,), []) for key in sorted(keys)]
     ports = numbered((",".join(segments) for segments, _ in wanted), PORTS)
@@ -47,7 +47,11 @@ def _of_clients(layout: Layout) -> Views:
     found: dict[IPv4Address, frozenset[str]] = {}
     for peer in layout.peers:
         if peer.address is None:
-            keys = frozenset(seat.key for seat in layout.seats if any(map(seat.subnet.overlaps, peer.ranges)))
+            keys = frozenset(
+                interface.key
+                for interface in layout.interfaces
+                if any(map(interface.subnet.overlaps, peer.ranges))
+            )
             found |= {network.network_address: keys for network in peer.ranges}
     return found
 

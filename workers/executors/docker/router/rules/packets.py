@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
 from deployments.subnet.rules.wire import MTU
-from workers.executors.docker.router.rules.layout import Layout, Seat, within
+from workers.executors.docker.router.rules.layout import Interface, Layout, within
 from workers.executors.docker.router.rules.names import View
 
 TUNNEL: Final = "wg0"
@@ -24,9 +24,9 @@ RELAYING, WHOLE = 1, 2
 DNS: Final = "meta l4proto { tcp, udp } th dport 53"
 
 
-def group(layout: Layout, seat: Seat) -> int:
-    """Return the group of the interface in a seat's bridge."""
-    return layout.seats.index(seat) + 1
+def group(layout: Layout, interface: Interface) -> int:
+    """Return the group of the interface in an interface's bridge."""
+    return layout.interfaces.index(interface) + 1
 
 
 def ruleset(layout: Layout, views: Sequence[View]) -> str:
@@ -50,14 +50,14 @@ def _set(members: Iterable[IPv4Address | IPv4Network]) -> str:
     return "{ " + ", ".join(map(str, collapse_addresses(map(IPv4Network, members)))) + " }"
 
 
-def _bridged(layout: Layout) -> list[tuple[int, Seat]]:
-    return [(group(layout, seat), seat) for seat in layout.seats if seat.bridge]
+def _bridged(layout: Layout) -> list[tuple[int, Interface]]:
+    return [(group(layout, interface), interface) for interface in layout.interfaces if interface.bridge]
 
 
-def _entrances(layout: Layout, seat: Seat) -> list[str]:
+def _entrances(layout: Layout, interface: Interface) -> list[str]:
     """Return the matches for packets of a segment: out of the tunnel, and out of its bridge."""
-    ways = [FROM_TUNNEL, f"iifgroup {group(layout, seat)}"] if seat.bridge else [FROM_TUNNEL]
-    return [f"{way} ip saddr {seat.subnet}" for way in ways]
+    ways = [FROM_TUNNEL, f"iifgroup {group(layout, interface)}"] if interface.bridge else [FROM_TUNNEL]
+    return [f"{way} ip saddr {interface.subnet}" for way in ways]
 
 
 def _early(layout: Layout) -> Iterator[str]:
@@ -76,14 +76,14 @@ def _early(layout: Layout) -> Iterator[str]:
 
 
 def _target(layout: Layout, views: Sequence[View]) -> Iterator[str]:
-    for seat in layout.seats:
-        moved = ", ".join(f"{one.old} : {one.new}" for one in layout.forwards if one.old in seat.subnet)
-        for entrance in _entrances(layout, seat):
+    for interface in layout.interfaces:
+        moved = ", ".join(f"{one.old} : {one.new}" for one in layout.forwards if one.old in interface.subnet)
+        for entrance in _entrances(layout, interface):
             for view in views:
-                askers = [one for one in view.askers if one in seat.subnet]
-                if askers or view.segments == (seat.key,):
+                askers = [one for one in view.askers if one in interface.subnet]
+                if askers or view.segments == (interface.key,):
                     who = f"{entrance} ip saddr {_set(askers)}" if askers else entrance
-                    yield f"{who} ip daddr {seat.address} {DNS} dnat ip to {seat.address}:{view.port}"
+                    yield f"{who} ip daddr {interface.address} {DNS} dnat ip to {interface.address}:{view.port}"
             if moved:
                 yield f"{entrance} dnat ip to ip daddr map {{ {moved} }}"
 
@@ -95,30 +95,33 @@ def _input(layout: Layout) -> Iterator[str]:
         yield f"{way} udp dport {layout.place.port} accept"
     yield "ct state established,related accept"
     yield f"{FROM_TUNNEL} icmp type echo-request accept"
-    for seat in layout.seats:
-        for entrance in _entrances(layout, seat):
-            yield f"{entrance} ip daddr {seat.address} ct status dnat accept"
-            yield f"{entrance} ip daddr {seat.address} icmp type echo-request accept"
+    for interface in layout.interfaces:
+        for entrance in _entrances(layout, interface):
+            yield f"{entrance} ip daddr {interface.address} ct status dnat accept"
+            yield f"{entrance} ip daddr {interface.address} icmp type echo-request accept"
 
 
 def _forward(layout: Layout) -> Iterator[str]:
     most = MTU - TCP_HEADERS
     yield f"tcp flags syn tcp option maxseg size > {most} tcp option maxseg size set {most}"
     yield f"{FROM_TUNNEL} {TO_TUNNEL} meta mark {RELAYING} accept"
-    for number, seat in _bridged(layout):
-        inside, reserved = f"ip saddr {seat.subnet} ip daddr {seat.subnet}", _set(seat.reserved)
+    for number, interface in _bridged(layout):
+        inside, reserved = (
+            f"ip saddr {interface.subnet} ip daddr {interface.subnet}",
+            _set(interface.reserved),
+        )
         if not layout.host:
             yield f"ip saddr {reserved} drop"
         yield f"iifgroup {number} {TO_TUNNEL} {inside} accept"
-        yield f"oifgroup {number} ip daddr {seat.subnet} ct state established,related ct direction reply accept"
+        yield f"oifgroup {number} ip daddr {interface.subnet} ct state established,related ct direction reply accept"
         yield f"ip daddr {reserved} drop"
-        yield f"{FROM_TUNNEL} oifgroup {number} {inside} ip daddr {_set(seat.ranges)} accept"
+        yield f"{FROM_TUNNEL} oifgroup {number} {inside} ip daddr {_set(interface.ranges)} accept"
         yield f"iifgroup {number} oifgroup {number} {inside} ct status dnat accept"
     clients = [network for peer in layout.peers if peer.address is None for network in peer.ranges]
-    for seat in layout.seats:
-        if here := [network for network in clients if network.subnet_of(seat.subnet)]:
-            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {_set(here)} ip daddr {seat.subnet} accept"
-            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {seat.subnet} ip daddr {_set(here)} accept"
+    for interface in layout.interfaces:
+        if here := [network for network in clients if network.subnet_of(interface.subnet)]:
+            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {_set(here)} ip daddr {interface.subnet} accept"
+            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {interface.subnet} ip daddr {_set(here)} accept"
 
 
 def _output(layout: Layout) -> Iterator[str]:
@@ -127,17 +130,17 @@ def _output(layout: Layout) -> Iterator[str]:
     yield f"oifgroup {OUTSIDE_GROUP} udp sport {layout.place.port} accept"
     # The engine asks the machine's name servers from within the container.
     yield f"ct direction original {DNS} accept"
-    for number, seat in _bridged(layout):
-        yield f"oifgroup {number} ip daddr {seat.subnet} accept"
+    for number, interface in _bridged(layout):
+        yield f"oifgroup {number} ip daddr {interface.subnet} accept"
 
 
 def _sender(layout: Layout) -> Iterator[str]:
-    for number, seat in _bridged(layout):
+    for number, interface in _bridged(layout):
         # Other machines accept only addresses of the share. Hooks and the machine itself have other ones.
-        yield f"iifgroup {number} {TO_TUNNEL} ip saddr != {_set(seat.ranges)} snat ip to {seat.address}"
+        yield f"iifgroup {number} {TO_TUNNEL} ip saddr != {_set(interface.ranges)} snat ip to {interface.address}"
         # A neighbour would answer past the router, from an address that the sender has not asked.
-        if any(within(one.new, seat.ranges) for one in layout.forwards):
-            yield f"iifgroup {number} oifgroup {number} snat ip to {seat.address}"
+        if any(within(one.new, interface.ranges) for one in layout.forwards):
+            yield f"iifgroup {number} oifgroup {number} snat ip to {interface.address}"
 
 
 def _late(layout: Layout) -> Iterator[str]:

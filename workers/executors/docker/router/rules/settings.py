@@ -75,19 +75,19 @@ def _lines(lines: Iterable[str]) -> str:
 
 
 def _bridges(layout: Layout) -> Iterator[str]:
-    for seat in layout.seats:
-        if seat.bridge:
+    for interface in layout.interfaces:
+        if interface.bridge:
             # A new router keeps the hardware address, which its neighbours remember for half a minute.
-            hardware = f"02:42:{seat.address.packed.hex(':')}"
-            group = packets.group(layout, seat)
-            yield f"{seat.address} {seat.subnet.prefixlen} {group} {hardware} {seat.bridge.id}"
+            hardware = f"02:42:{interface.address.packed.hex(':')}"
+            group = packets.group(layout, interface)
+            yield f"{interface.address} {interface.subnet.prefixlen} {group} {hardware} {interface.bridge.id}"
 
 
 def _routes(layout: Layout) -> Iterator[str]:
     """Yield the objects of `ip`, without a verb. The kernel answers ARP for whatever it routes into the tunnel."""
     yield f"route default via {layout.place.outside.gateway} mtu lock {OUTSIDE_MTU}"
-    for seat in layout.seats:
-        yield f"address {seat.address}/32 dev {packets.TUNNEL}"
+    for interface in layout.interfaces:
+        yield f"address {interface.address}/32 dev {packets.TUNNEL}"
     into = f"dev {packets.TUNNEL} table {TABLE}"
     routers = {IPv4Network(peer.address) for peer in layout.peers if peer.address}
     far = [network for peer in layout.peers for network in peer.ranges]
@@ -103,10 +103,12 @@ def _routes(layout: Layout) -> Iterator[str]:
 
 def _announced(layout: Layout) -> Iterator[str]:
     """Yield the addresses that neighbours may still look for elsewhere, each after that of its bridge."""
-    for seat in layout.seats:
-        if seat.bridge:
-            old = [forward.old for forward in layout.forwards if forward.old in seat.subnet]
-            yield from (f"{seat.address} {one} {seat.bridge.id}" for one in (seat.address, *old))
+    for interface in layout.interfaces:
+        if interface.bridge:
+            old = [forward.old for forward in layout.forwards if forward.old in interface.subnet]
+            yield from (
+                f"{interface.address} {one} {interface.bridge.id}" for one in (interface.address, *old)
+            )
 
 
 def _peer(peer: Peer) -> str:

@@ -1,4 +1,4 @@
-"""The watchman: a shell in the engine's own network namespace, which loads the node's table and puts it back.
+"""The watchdog: a shell in the engine's own network namespace, which loads the node's table and puts it back.
 
 It runs in a container whose only right is NET_ADMIN, so the site needs no root. It lasts as long as the table: a
 command to it takes milliseconds, and it guards the table also while the site is down.
@@ -54,7 +54,7 @@ code=$?; loop=
 
 
 class Refused(ExecutorError):
-    """The watchman answers, and a command has failed."""
+    """The watchdog answers, and a command has failed."""
 
 
 def document(engine: Engine, node_did: str, image: str, command: list[str], **host: object) -> dict[str, Any]:
@@ -73,8 +73,8 @@ def document(engine: Engine, node_did: str, image: str, command: list[str], **ho
     return without(made, engine.lacks)
 
 
-class Watchman:
-    """The watchman of one node. Its callers take turns, and turn the SDK's exceptions into their own."""
+class Watchdog:
+    """The watchdog of one node. Its callers take turns, and turn the SDK's exceptions into their own."""
 
     def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
         self._engine = engine
@@ -84,7 +84,7 @@ class Watchman:
         self._name = container_name(node_did, KIND)
 
     def shift(self) -> str:
-        """Return what tells this run of the watchman from all others; "" if it does not run.
+        """Return what tells this run of the watchdog from all others; "" if it does not run.
 
         A restart of the machine takes the table, and ends the shift.
         """
@@ -95,7 +95,7 @@ class Watchman:
         return ""
 
     def on_duty(self) -> str:
-        """Start the watchman unless it runs, and return its shift."""
+        """Start the watchdog unless it runs, and return its shift."""
         if shift := self.shift():
             return shift
         self._remove()
@@ -143,7 +143,7 @@ class Watchman:
         return sum(map(int, re.findall(r"packets (\d+)", listed)))
 
     def dismiss(self) -> None:
-        """Remove the table, and then the watchman."""
+        """Remove the table, and then the watchdog."""
         removal = shlex.quote(rules.removal(self._node_did))
         with suppress(Refused):  # then this machine has never had the table
             self.on_duty()
@@ -155,7 +155,7 @@ class Watchman:
             self._engine.client().remove_container(self._name, force=True)
 
     def _ask(self, script: str) -> str:
-        """Run a script in the watchman's shell, and return its output."""
+        """Run a script in the watchdog's shell, and return its output."""
         token = uuid.uuid4().hex
         # The shell may still print the answer to a caller that was killed.
         answer = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)

@@ -32,7 +32,7 @@ class Packed:
     owned: bool = False
 
 
-class Luggage:
+class Uploads:
     """Implements the translator's `Beside` for a folder. With `packs` false, nothing can be uploaded.
 
     `site` fetches the repositories that are named in place of folders.

@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
-from workers.executors.docker.names.parts import Place
+from workers.executors.docker.names.parts import SegmentShare
 from workers.executors.docker.network import locked
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.
@@ -25,7 +25,7 @@ NEW_S = 60.0
 
 @dataclass(slots=True)
 class Entry:
-    """An address. `holder` is an instance or a front, and `key` stands for its names."""
+    """An address. `holder` is an instance or a load balancer, and `key` stands for its names."""
 
     holder: str
     key: str
@@ -36,7 +36,7 @@ class Entry:
 
 
 @dataclass(slots=True)
-class Page:
+class AddressPool:
     """The addresses in one `network` of a deployment. `range` is empty if the engine chooses them all."""
 
     network: str = ""
@@ -45,7 +45,7 @@ class Page:
     fixed: list[str] = field(default_factory=list)  # only the containers that ask for them get these
 
     def of(self, holder: str) -> Entry | None:
-        """Return the address of an instance or a front."""
+        """Return the address of an instance or a load balancer."""
         return next((one for one in self.entries if one.holder == holder), None)
 
     def named(self, key: str) -> list[Entry]:
@@ -54,7 +54,7 @@ class Page:
         return sorted(found, key=lambda one: one.named_at or 0)
 
     def take(
-        self, holder: str, key: str, used: Collection[str], now: float, place: Place | None = None
+        self, holder: str, key: str, used: Collection[str], now: float, place: SegmentShare | None = None
     ) -> Entry | None:
         """Return the address of a container that is about to start; None if the engine has to choose.
 
@@ -86,7 +86,7 @@ class Page:
             self._enter(own := Entry(holder, key, address, now, now))
         return own
 
-    def _free(self, barred: Collection[str], now: float, place: Place | None) -> str:
+    def _free(self, barred: Collection[str], now: float, place: SegmentShare | None) -> str:
         """Return an address that has led nowhere. In a full range, return the one that was given out first."""
         known = {one.address for one in self.entries}
         if place:
@@ -122,33 +122,33 @@ class Page:
         self.entries = [one for one in self.entries if one.address in kept]
 
 
-class Book:
+class AddressPools:
     """Keeps a file for each network in `folder`. Its name begins with the id of the deployment."""
 
     def __init__(self, folder: Path, lock: Path) -> None:
         self._folder = folder
         self._lock = lock
 
-    def read(self, name: str) -> Page:
-        """Return a page, or an empty one."""
+    def read(self, name: str) -> AddressPool:
+        """Return an address pool, or an empty one."""
         try:
             stored = json.loads((self._folder / name).read_text())
         except (FileNotFoundError, ValueError):
-            return Page()
+            return AddressPool()
         entries = [Entry(**one) for one in stored["entries"]]
-        return Page(stored["network"], stored["range"], entries, stored.get("fixed", []))
+        return AddressPool(stored["network"], stored["range"], entries, stored.get("fixed", []))
 
     @contextmanager
-    def changing(self, name: str) -> Iterator[Page]:
+    def changing(self, name: str) -> Iterator[AddressPool]:
         """Store what the block changes. Other threads and processes wait meanwhile."""
         with locked(self._lock):
-            page = self.read(name)
-            before = asdict(page)
-            yield page
-            if asdict(page) != before:
+            pool = self.read(name)
+            before = asdict(pool)
+            yield pool
+            if asdict(pool) != before:
                 self._folder.mkdir(parents=True, exist_ok=True)
                 temporary = self._folder / "new"
-                temporary.write_text(json.dumps(asdict(page)))
+                temporary.write_text(json.dumps(asdict(pool)))
                 temporary.replace(self._folder / name)
 
     def drop(self, deployment_id: str) -> None:

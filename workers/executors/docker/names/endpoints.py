@@ -12,70 +12,71 @@ from docker.errors import NotFound
 
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.book import Book, Entry, Page
 from workers.executors.docker.names.doubles import network_inspect
-from workers.executors.docker.names.parts import Parts, Place
+from workers.executors.docker.names.parts import Parts, SegmentShare
+from workers.executors.docker.names.pools import AddressPool, AddressPools, Entry
 from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.names.subnets import halves, subnets_of
 from workers.executors.docker.network import RANGE
 from workers.executors.docker.rules import state
-from workers.executors.docker.rules.seat import KEY, Seat, aliases
+from workers.executors.docker.rules.endpoint import KEY, Endpoint, aliases
 
-FRONT = f"{LABEL}.front"
+# Running load balancers have this label.
+BALANCER = f"{LABEL}.front"
 Listed = Mapping[str, Any]
 
 
 def holder_of(container: Listed) -> str:
-    """Return the instance or the front that a container in the engine's list stands for."""
+    """Return the instance or the load balancer that a container in the engine's list stands for."""
     labels = container.get("Labels") or {}
-    return str(labels.get(FRONT) or labels.get(f"{LABEL}.allocation", ""))
+    return str(labels.get(BALANCER) or labels.get(f"{LABEL}.allocation", ""))
 
 
 def _pools(network: Mapping[str, Any]) -> Sequence[Mapping[str, str]]:
     return (network.get("IPAM") or {}).get("Config") or ()
 
 
-class Seats:
+class Endpoints:
     """The addresses and names of one node's containers. `home` is DMS_HOME."""
 
     def __init__(self, engine: Engine, home: Path) -> None:
         self._engine = engine
         self.parts = Parts(home)
-        self.book = Book(home / "work" / "addresses", home / "run" / "docker-addresses.lock")
+        self.pools = AddressPools(home / "work" / "addresses", home / "run" / "docker-addresses.lock")
 
-    def page(self, bridge: Bridge) -> Page:
+    def pool(self, bridge: Bridge) -> AddressPool:
         """Return the addresses in a network."""
-        return self._page(bridge, self._network(bridge.name))
+        return self._pool(bridge, self._network(bridge.name))
 
-    def _page(self, bridge: Bridge, found: Mapping[str, Any]) -> Page:
+    def _pool(self, bridge: Bridge, found: Mapping[str, Any]) -> AddressPool:
         network = str(found.get("Id", ""))  # one that was made again has the same name, and other addresses
-        if (page := self.book.read(bridge.page)).network == network:
-            return page
+        if (pool := self.pools.read(bridge.pool)).network == network:
+            return pool
         subnet = next((one["Subnet"] for one in _pools(found) if "." in one.get("IPRange", "")), "")
         addresses = (found.get("Labels") or {}).get(RANGE) or (subnet and halves(IPv4Network(subnet))[1])
         # After a restore the file is gone, and the containers are not.
         there = (
             self._engine.client().containers(filters={"network": network}) if found.get("Containers") else ()
         )
-        with self.book.changing(bridge.page) as page:
-            if page.network != network:
-                page.network, page.range = network, addresses
-                page.entries = [
+        with self.pools.changing(bridge.pool) as pool:
+            if pool.network != network:
+                pool.network, pool.range = network, addresses
+                pool.entries = [
                     Entry(holder_of(one), one["Labels"][KEY], address, one["Created"])
                     for one in there
                     if KEY in one["Labels"] and (address := state.addresses(one).get(bridge.name))
                 ]
-            return page
+            return pool
 
     def take(
-        self, bridge: Bridge, wish: Seat, *, holder: str, container: str, fixed: Sequence[str] = ()
-    ) -> Seat:
+        self, bridge: Bridge, wish: Endpoint, *, holder: str, container: str, fixed: Sequence[str] = ()
+    ) -> Endpoint:
         """Return the address of the container that is called `container`, and those names that it may have now.
 
         `wish` has all its names, and its address if that is fixed. `fixed` has the fixed addresses of the deployment.
         """
         found = self._network(bridge.name)
-        self._page(bridge, found)
+        self._pool(bridge, found)
         ends = (found.get("Containers") or {}).values()
         used = {end["IPv4Address"].partition("/")[0] for end in ends if end["Name"] != container}
         if wish.address and wish.address in used:
@@ -85,15 +86,15 @@ class Seats:
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
         used.update(one["Gateway"] for one in _pools(found) if one.get("Gateway"))
         place = self._place(bridge, found)
-        with self.book.changing(bridge.page) as page:
-            page.fixed = sorted(fixed) or page.fixed
+        with self.pools.changing(bridge.pool) as pool:
+            pool.fixed = sorted(fixed) or pool.fixed
             if wish.address:
-                entry: Entry | None = page.fix(holder, wish.key, wish.address, time.time())
+                entry: Entry | None = pool.fix(holder, wish.key, wish.address, time.time())
             else:
-                entry = page.take(holder, wish.key, used, time.time(), place)
+                entry = pool.take(holder, wish.key, used, time.time(), place)
         if entry is None:
-            return Seat(wish.names, network=bridge.name)
-        return Seat(
+            return Endpoint(wish.names, network=bridge.name)
+        return Endpoint(
             () if entry.named_at is None else wish.names, entry.address, wish.key, network=bridge.name
         )
 
@@ -103,7 +104,7 @@ class Seats:
         place = planned and self._place(bridge, self._network(bridge.name))
         return str(place.share.router) if place else ""
 
-    def _place(self, bridge: Bridge, found: Mapping[str, Any]) -> Place | None:
+    def _place(self, bridge: Bridge, found: Mapping[str, Any]) -> SegmentShare | None:
         """Return the machine's share of a network, unless that has not got the subnet of the plan."""
         place = self.parts.place(bridge.deployment_id, bridge.key)
         return place if place and place.subnet in subnets_of(found) else None
@@ -123,8 +124,8 @@ class Seats:
             client.connect_container_to_network(
                 container, network, ipv4_address=entry.address, aliases=aliases(names), links=links
             )
-        with self.book.changing(bridge.page) as page:
-            if own := page.of(entry.holder):
+        with self.pools.changing(bridge.pool) as pool:
+            if own := pool.of(entry.holder):
                 own.named_at = time.time()
 
     def _network(self, name: str) -> Mapping[str, Any]:

@@ -1,6 +1,6 @@
 """Lets the neighbours of a guest reach all its ports, and not only those that its ensemble names.
 
-A small container beside QEMU's runs `porter_program.py`. It shares that one's processes, and so ends with it.
+A small container beside QEMU's runs `forwarder_program.py`. It shares that one's processes, and so ends with it.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from workers.executors.docker.names.tool import PYTHON, Tool
 from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
 from workers.executors.vm.image import FOLDER
 
-PROGRAM: Final = Path(__file__).with_name("porter_program.py").read_text(encoding="utf-8")
+PROGRAM: Final = Path(__file__).with_name("forwarder_program.py").read_text(encoding="utf-8")
 GROUP: Final = 1
 MONITOR: Final = f"/proc/1/root{FOLDER}/monitor"
 
 
-class Porters:
-    """The porters on one engine. Each has its name from the container of its guest."""
+class Forwarders:
+    """The port forwarders on one engine. Each has its name from the container of its guest."""
 
     def __init__(self, engine: Engine, tool: Tool) -> None:
         self._engine = engine
         self._tool = tool
 
     def start(self, deployment_id: str, guest: str) -> str:
-        """Give a running guest its porter. Return why it has none, or ""."""
+        """Give a running guest its port forwarder. Return why it has none, or ""."""
         beside = f"{OF_CONTAINER}{guest}"
         command = [*PYTHON, PROGRAM, str(GROUP), MONITOR]
         document = self._tool.document(deployment_id, command, NetworkMode=beside, PidMode=beside)
@@ -44,7 +44,7 @@ class Porters:
                     lambda: client.create_container_from_config(document, name=_name(guest))["Id"]  # type: ignore[no-untyped-call]
                 )
                 client.start(made)
-            # A command inside the porter might never return if the guest ended meanwhile.
+            # A command inside the port forwarder might never return if the guest ended meanwhile.
             self._tool.beside(deployment_id, guest, ("divert", GROUP))
         except ExecutorError as error:
             with suppress(ExecutorError):
@@ -53,8 +53,11 @@ class Porters:
         return ""
 
     def remove(self, guest: str) -> None:
-        """Remove a guest's porter. Harmless when it has none."""
-        with self._engine.errors("removing the guest's porter", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
+        """Remove a guest's port forwarder. Harmless when it has none."""
+        with (
+            self._engine.errors("removing the guest's forwarder", Cause.ENGINE_UNREACHABLE),
+            suppress(NotFound),
+        ):
             try:
                 self._engine.client().remove_container(_name(guest), force=True)
             except APIError as error:
@@ -63,4 +66,4 @@ class Porters:
 
 
 def _name(guest: str) -> str:
-    return f"{guest}-porter"
+    return f"{guest}-porter"  # running guests have one of this name

@@ -18,10 +18,10 @@ HOSTNAME_MAX = 63
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class Endpoint:
     """The `names` that a container has from its start. Without an `address`, the engine chooses one.
 
-    `network` is the engine's name. The seat in a container's first network holds those in its `others`.
+    `network` is the engine's name. The endpoint in a container's first network holds those in its `others`.
     Beside a router it has name `servers`, of which the router is the first.
     """
 
@@ -31,17 +31,17 @@ class Seat:
     publishes: bool = True
     notes: tuple[str, ...] = ()
     network: str = ""
-    others: tuple[Seat, ...] = ()
+    others: tuple[Endpoint, ...] = ()
     servers: tuple[str, ...] = ()
 
     @property
     def labels(self) -> dict[str, str]:
-        """The labels by which the node finds the seat again."""
+        """The labels by which the node finds the endpoint again."""
         found = next(({KEY: one.key} for one in (self, *self.others) if one.address), {})
         return found | ({RESOLVER: self.servers[0]} if self.servers else {})
 
     @property
-    def endpoint(self) -> dict[str, Any]:
+    def document(self) -> dict[str, Any]:
         """The engine's document of it."""
         fixed = {"IPAMConfig": {"IPv4Address": self.address}} if self.address else {}
         return {"Aliases": aliases(self.names), **fixed}
@@ -58,11 +58,11 @@ def aliases(names: Iterable[str]) -> list[str]:
     return [alias for name in plain for alias in (name, f"{name}.internal")]
 
 
-def hostname(request: ExecutionRequest, seat: Seat) -> str:
+def hostname(request: ExecutionRequest, endpoint: Endpoint) -> str:
     """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
     name = str(request.workload.hostname or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
     withheld = name in aliases(names_in(request)) and any(
-        name not in aliases(one.names) for one in (seat, *seat.others)
+        name not in aliases(one.names) for one in (endpoint, *endpoint.others)
     )
     return f"{name[: HOSTNAME_MAX - 7]}-{request.execution_id[:6]}" if withheld else name
 

@@ -1,4 +1,4 @@
-"""The front of a service: a container that holds its names and public ports, and leads connections to its instances.
+"""The load balancer of a service: a container with its names and public ports, which leads to its instances.
 
 Its process only sleeps. The kernel forwards by the rules in its network namespace, which end with the container.
 """
@@ -12,18 +12,18 @@ from dataclasses import replace
 
 from docker.errors import APIError, NotFound
 
-from deployments.allocation.rules.names import Front
+from deployments.allocation.rules.names import Balancer
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.launch import PORT_TAKEN
-from workers.executors.docker.names.seats import FRONT, Listed, Seats
+from workers.executors.docker.names.endpoints import BALANCER, Endpoints, Listed
 from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.rules.container import container_name
-from workers.executors.docker.rules.seat import Seat, bindings
+from workers.executors.docker.rules.endpoint import Endpoint, bindings
 
 SHAPE = f"{LABEL}.shape"
-# Packets leave by the link on which they came. The front must not tell its clients to go there directly.
+# Packets leave by the link on which they came. The load balancer must not tell its clients to go there directly.
 FORWARDING = {
     "net.ipv4.ip_forward": "1",
     "net.ipv4.conf.all.send_redirects": "0",
@@ -31,34 +31,38 @@ FORWARDING = {
 }
 
 
-class Fronts:
-    """The fronts of one node. `bind_address` is the address on which their ports listen, empty for all."""
+class Balancers:
+    """The load balancers of one node. `bind_address` is the address on which their ports listen, empty for all."""
 
-    def __init__(self, engine: Engine, seats: Seats, tool: Tool, node_did: str, bind_address: str) -> None:
+    def __init__(
+        self, engine: Engine, endpoints: Endpoints, tool: Tool, node_did: str, bind_address: str
+    ) -> None:
         self._engine = engine
-        self._seats = seats
+        self._endpoints = endpoints
         self._tool = tool
         self._node_did = node_did
         self._bind_address = bind_address
         self._pointed: dict[str, tuple[str, ...]] = {}  # by container and start
 
-    def fits(self, container: Listed, front: Front | None) -> bool:
-        """Say whether a container can serve as this front. It cannot change its names or ports."""
+    def fits(self, container: Listed, balancer: Balancer | None) -> bool:
+        """Say whether a container can serve as this load balancer. It cannot change its names or ports."""
         return (
-            front is not None
+            balancer is not None
             and container["State"] == "running"
-            and container["Labels"][SHAPE] == self._shape(front)
+            and container["Labels"][SHAPE] == self._shape(balancer)
         )
 
-    def _shape(self, front: Front) -> str:
-        return hashlib.sha256(repr((replace(front, targets=()), self._bind_address)).encode()).hexdigest()
+    def _shape(self, balancer: Balancer) -> str:
+        return hashlib.sha256(repr((replace(balancer, targets=()), self._bind_address)).encode()).hexdigest()
 
-    def create(self, bridge: Bridge, front: Front) -> None:
-        """Start a front that leads nowhere yet."""
+    def create(self, bridge: Bridge, balancer: Balancer) -> None:
+        """Start a load balancer that leads nowhere yet."""
         deployment_id, network = bridge.deployment_id, bridge.name
-        client, name = self._engine.client(), container_name(self._node_did, f"{deployment_id} {front.id}")
-        seat = self._seats.take(bridge, Seat(front.names, key=front.service), holder=front.id, container=name)
-        published = bindings(front.ports, self._bind_address)
+        client, name = self._engine.client(), container_name(self._node_did, f"{deployment_id} {balancer.id}")
+        endpoint = self._endpoints.take(
+            bridge, Endpoint(balancer.names, key=balancer.service), holder=balancer.id, container=name
+        )
+        published = bindings(balancer.ports, self._bind_address)
         document = self._tool.document(
             deployment_id,
             ["sleep", "2147483647"],
@@ -66,11 +70,16 @@ class Fronts:
             PortBindings=published,
             Sysctls=FORWARDING,
         )
-        document["Labels"] |= {EXECUTOR: "front", FRONT: front.id, SHAPE: self._shape(front), **seat.labels}
+        document["Labels"] |= {
+            EXECUTOR: "front",
+            BALANCER: balancer.id,
+            SHAPE: self._shape(balancer),
+            **endpoint.labels,
+        }
         document |= {
             "StopSignal": "SIGKILL",
             "ExposedPorts": {port: {} for port in published},
-            "NetworkingConfig": {"EndpointsConfig": {network: seat.endpoint}},
+            "NetworkingConfig": {"EndpointsConfig": {network: endpoint.document}},
         }
         made = self._tool.with_image(lambda: client.create_container_from_config(document, name=name)["Id"])  # type: ignore[no-untyped-call]
         try:
@@ -91,7 +100,7 @@ class Fronts:
             self._pointed[container] = wanted
 
     def remove(self, container: str) -> None:
-        """Remove a front. Harmless when it is gone."""
+        """Remove a load balancer. Harmless when it is gone."""
         self._pointed.pop(container, None)
         with suppress(NotFound):
             self._engine.client().remove_container(container, force=True)
