@@ -51,10 +51,10 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
 
     from django.db import transaction
 
-    from deployments.bids.services.bidding import demand_of
-    from deployments.ensemble import parse
-    from deployments.ensemble.document import ensemble_document
     from deployments.models import Allocation, Deployment, Version
+    from deployments.placement.bids.services.bidding import demand_of
+    from deployments.spec.ensemble import parse
+    from deployments.spec.ensemble.document import ensemble_document
 
     config = parse(json.dumps(tree(0))).required()
     same = {"demand": demand_of(config).document()}
@@ -154,9 +154,9 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
     """Submit an array of so many tasks. They all wait, because no worker runs."""
     from django.utils import timezone
 
-    from deployments.array.rules.tasks import Tasks
-    from deployments.array.services import Options, array_submit
     from deployments.given import read_given
+    from deployments.lifecycle.array.rules.tasks import Tasks
+    from deployments.lifecycle.array.services import Options, array_submit
     from node.wake import unsent
 
     one = tree(0)["allocations"]["part0"] | {"type": "task"}

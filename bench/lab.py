@@ -1,6 +1,6 @@
 """`lab`: a month of a lab with 30 people, six teams and 12 machines, in simulated time, with the queue's own rules.
 
-The order (`deployments.queue.rules.fairness`) and the backfill rule are the product's. People are modelled: each sends
+The order (`deployments.placement.queue.rules.fairness`) and the backfill rule are the product's. People are modelled: each sends
 a burst of jobs, waits for its end, and sends the next one some hours later. `max_runtime` is up to twice the real time.
 """
 
@@ -14,8 +14,8 @@ from collections import Counter
 from dataclasses import dataclass
 
 from bench.result import Result
-from deployments.queue.rules.backfill import Ending, Outlook, Waiting, look
-from deployments.queue.rules.fairness import HOUR_S, Asking, Group, faded, in_turn
+from deployments.placement.queue.rules.backfill import Ending, Outlook, Waiting, look
+from deployments.placement.queue.rules.fairness import HOUR_S, Asking, Group, faded, in_turn
 from deployments.rules.demand import Demand, FreeCapacity
 from node.machine.rules.ledger import UNKNOWN, view_of
 from node.machine.rules.resources import Resources

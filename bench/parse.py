@@ -9,7 +9,7 @@ from collections.abc import Callable
 import yaml
 
 from bench.result import Result
-from deployments.ensemble import parse
+from deployments.spec.ensemble import parse
 
 ALLOCATIONS = 10
 ROUNDS = 30

@@ -83,8 +83,8 @@ def _running(count: int) -> Deployment:
 
 def _end_one(deployment: Deployment) -> None:
     """End an allocation, and wish its next attempt."""
-    from deployments.allocation.rules.assignments import Ending
-    from deployments.allocation.services.reports import allocation_ended
+    from deployments.lifecycle.allocation.rules.assignments import Ending
+    from deployments.lifecycle.allocation.services.reports import allocation_ended
     from deployments.rules.failures import Cause
     from deployments.rules.states import AllocationStatus, Desired
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from deployments.subnet.rules.wire import MTU
+from deployments.access.subnet.rules.wire import MTU
 from dmsweb.testbed.shell import PATH, run
 
 SECONDS, ECHOES = 4, 500

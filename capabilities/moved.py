@@ -37,28 +37,30 @@ MOVED: Final = {
     "deployments.allocation.api": "deployments.entry.api.allocations",
     "deployments.allocation.behaviors": "deployments.entry.behaviors.allocations",
     "deployments.behaviors_allocation": "deployments.entry.behaviors.allocations",
-    "deployments.behaviors_bids": "deployments.bids.behaviors",
-    "deployments.behaviors_containers": "deployments.container.behaviors",
+    "deployments.behaviors_bids": "deployments.placement.bids.behaviors",
+    "deployments.behaviors_containers": "deployments.lifecycle.container.behaviors",
     "deployments.bids.models": "deployments.models.bids",
     "deployments.confinement": "deployments.rules.confinement",
-    "deployments.ensemble.load": "deployments.ensemble.text.load",
+    "deployments.ensemble": "deployments.spec.ensemble",
+    "deployments.ensemble.schema": "deployments.spec.ensemble.schema",
+    "deployments.ensemble.load": "deployments.spec.ensemble.text.load",
     "deployments.exec.models": "deployments.models.exec",
-    "deployments.exec_door": "deployments.exec.behaviors",
-    "deployments.health": "deployments.allocation.rules.health",
+    "deployments.exec_door": "deployments.access.exec.behaviors",
+    "deployments.health": "deployments.lifecycle.allocation.rules.health",
     "deployments.models_bids": "deployments.models.bids",
     "deployments.models_exec": "deployments.models.exec",
     "deployments.models_shares": "deployments.models.remote",
     "deployments.queue.rules.demand": "deployments.rules.demand",
     "deployments.queueing": "deployments.rules.demand",
-    "deployments.recovery": "deployments.allocation.rules.recovery",
+    "deployments.recovery": "deployments.lifecycle.allocation.rules.recovery",
     "deployments.remote.models": "deployments.models.remote",
     "deployments.services.advance": "deployments.engine.advance",
-    "deployments.services.bidding": "deployments.bids.services.bidding",
+    "deployments.services.bidding": "deployments.placement.bids.services.bidding",
     "deployments.services.conversation": "deployments.remote.services.conversation",
-    "deployments.services.lost_machines": "deployments.nodes.services.loss",
-    "deployments.services.recovery": "deployments.allocation.services.recovery",
+    "deployments.services.lost_machines": "deployments.lifecycle.nodes.services.loss",
+    "deployments.services.recovery": "deployments.lifecycle.allocation.services.recovery",
     "deployments.services.reports": "deployments.remote.services.reports",
-    "deployments.services.rounds": "deployments.bids.services.rounds",
+    "deployments.services.rounds": "deployments.placement.bids.services.rounds",
     "deployments.states": "deployments.rules.states",
     "dmsweb.accounts.adapters": "dmsweb.accounts.login.adapters",
     "dmsweb.accounts.oidc": "dmsweb.accounts.openid.adapter",
@@ -85,7 +87,7 @@ MOVED: Final = {
     "node.message": "node.actors.rules.message",
     "node.models_peers": "node.peers.models",
     "node.multiaddr": "node.peers.rules.multiaddr",
-    "node.network.sampling": "deployments.bids.rules.sampling",
+    "node.network.sampling": "deployments.placement.bids.rules.sampling",
     "node.network.seen": "node.network.admission",
     "node.network.view": "node.network.neighbours",
     "node.patience": "node.actors.rules.limits",
@@ -127,7 +129,7 @@ MOVED: Final = {
 
 
 # Folders that went with their modules: Python imports `node.services` before `node.services.ports`.
-FOLDERS: Final = frozenset(old.rpartition(".")[0] for old in MOVED)
+FOLDERS: Final = frozenset(old.rsplit(".", depth)[0] for old in MOVED for depth in range(1, old.count(".")))
 
 
 class _OldModules:

@@ -15,9 +15,10 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin, one_of
 from capabilities.caller import identity_of
 from capabilities.paging import under
-from deployments.array import admin as _array  # noqa: F401
-from deployments.cost import admin as _cost  # noqa: F401
-from deployments.ensemble.model import EXECUTORS, AllocationType
+from deployments.access.subnet import admin as _subnet  # noqa: F401
+from deployments.billing.cost import admin as _cost  # noqa: F401
+from deployments.lifecycle.array import admin as _array  # noqa: F401
+from deployments.lifecycle.schedule import admin as _schedule  # noqa: F401
 from deployments.models import (
     DOCUMENTS,
     AcceptedSite,
@@ -50,13 +51,12 @@ from deployments.pages.detail import deployment_page
 from deployments.pages.form.views import deployment_new
 from deployments.pages.quota import SET as SET_QUOTA
 from deployments.pages.quota import quota_page
-from deployments.queue.views import SET_WEIGHT
-from deployments.queue.views import queue as queue_page
+from deployments.placement.queue.views import SET_WEIGHT
+from deployments.placement.queue.views import queue as queue_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
-from deployments.schedule import admin as _schedule  # noqa: F401
-from deployments.subnet import admin as _subnet  # noqa: F401
-from deployments.transfer import admin as _transfer  # noqa: F401
+from deployments.spec.ensemble.model import EXECUTORS, AllocationType
+from deployments.storage.transfer import admin as _transfer  # noqa: F401
 from deployments.views import (
     DELETE,
     NEW,

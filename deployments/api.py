@@ -17,8 +17,10 @@ from rest_framework.response import Response
 from capabilities.caller import identity_of, source_of
 from capabilities.paging import under
 from capabilities.rules.refusal import Refusal
-from deployments.change.api import UpdateSerializer
-from deployments.change.selectors import UPDATE, course_of
+from deployments.access.open.selectors import Publication, publications
+from deployments.lifecycle.change.api import UpdateSerializer
+from deployments.lifecycle.change.selectors import UPDATE, course_of
+from deployments.lifecycle.notice.watching import look_note
 from deployments.manifest import manifest_of
 from deployments.messages import PUBLIC_SAYS
 from deployments.models import (
@@ -27,10 +29,8 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
 )
-from deployments.notice.watching import look_note
-from deployments.open.selectors import Publication, publications
-from deployments.price.services import total_of
-from deployments.queue.services.queue import Position, standing
+from deployments.placement.price.services import total_of
+from deployments.placement.queue.services.queue import Position, standing
 from deployments.rules import states
 from deployments.selectors import (
     deployment_get,

@@ -15,18 +15,20 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import gate, messages, outside
-from deployments.allocation.selectors import current, silent_places
-from deployments.consent.rules import Machines
+from deployments.access.logs.query import LogQuery
+from deployments.access.open.publishing import publications_coming
+from deployments.access.open.selectors import publications, publications_of
+from deployments.access.sharing.teams import demand_owner, own_team, team_set
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
-from deployments.ensemble.graph import tasks_between
 from deployments.given import read_given
-from deployments.logs.query import LogQuery
+from deployments.lifecycle.allocation.selectors import current, silent_places
+from deployments.lifecycle.version.hours import rest_end
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
-from deployments.open.publishing import publications_coming
-from deployments.open.selectors import publications, publications_of
-from deployments.queue.services.queue import standing
+from deployments.placement.consent.rules import Machines
+from deployments.placement.queue.services.queue import standing
 from deployments.remote.services.parts import parts_ask_end
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -41,10 +43,8 @@ from deployments.services.stop import stop_ask
 from deployments.services.succession import successors_of
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
-from deployments.sharing.teams import demand_owner, own_team, team_set
+from deployments.spec.ensemble.graph import tasks_between
 from deployments.submit import deployment_submit, warnings_before
-from deployments.version.hours import rest_end
-from deployments.version.selectors import ensemble_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import Either

@@ -12,27 +12,27 @@ from datetime import datetime
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import Requested
-from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.rounds import sites_to_ask
-from deployments.consent.rules import AllowedSites, Machines, Offered, consent_refusal
-from deployments.consent.selectors import accepted_by, allowed_sites_for, demand_allowed, offers_won
-from deployments.cost.services.budgets import demand_budget
-from deployments.ensemble import Parsed
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.model import Ensemble
+from deployments.billing.cost.services.budgets import demand_budget
 from deployments.given import Given
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.rounds import sites_to_ask
+from deployments.placement.consent.rules import AllowedSites, Machines, Offered, consent_refusal
+from deployments.placement.consent.selectors import accepted_by, allowed_sites_for, demand_allowed, offers_won
+from deployments.placement.plan.services import Plan, plan, previews, winners_of, within
+from deployments.placement.price.services import AGREE, NOT_PLACED, limit_of, question_about, total_of
+from deployments.placement.quota.services import enforce
 from deployments.placement.services.choice import offer_of
-from deployments.plan.services import Plan, plan, previews, winners_of, within
-from deployments.price.services import AGREE, NOT_PLACED, limit_of, question_about, total_of
-from deployments.quota.services import enforce
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.names import name_of
 from deployments.rules.states import TERMINAL
 from deployments.services.confinement import refuse_forbidden
-from deployments.version.selectors import ensemble_in
-from deployments.volume.places import request_for
+from deployments.spec.ensemble import Parsed
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.volume.places import request_for
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import NOBODY_AHEAD

@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.models import Identity
-from deployments.ensemble import Parsed, parse, parse_document
-from deployments.ensemble.model import Ensemble
-from deployments.image.services import with_images
-from deployments.quota.services import limits_of
-from deployments.secret.services import with_logins
-from deployments.volume.services import volumes_adopted
+from deployments.placement.quota.services import limits_of
+from deployments.spec.ensemble import Parsed, parse, parse_document
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.image.services import with_images
+from deployments.storage.secret.services import with_logins
+from deployments.storage.volume.services import volumes_adopted
 
 
 @dataclass(frozen=True, slots=True)

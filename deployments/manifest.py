@@ -9,19 +9,19 @@ from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
-from deployments.ensemble.manifest import (
+from deployments.access.subnet.manifest import Addressed, subnet_of
+from deployments.models import Deployment
+from deployments.models.allocation import SERVING_OR_SPARE
+from deployments.remote.services.parts import own_hosts
+from deployments.rules.states import AllocationStatus
+from deployments.spec.ensemble.manifest import (
     allocation_id,
     allocation_manifest,
     ensemble_manifest,
     manifest_key,
     node_manifest,
 )
-from deployments.ensemble.standby import standby_name
-from deployments.models import Deployment
-from deployments.models.allocation import SERVING_OR_SPARE
-from deployments.remote.services.parts import own_hosts
-from deployments.rules.states import AllocationStatus
-from deployments.subnet.manifest import Addressed, subnet_of
+from deployments.spec.ensemble.standby import standby_name
 from node.actors.rules.handle import Handle
 from node.models import Node
 

@@ -8,9 +8,9 @@ from typing import Any, Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import point
-from deployments.consent.rules import Machines
-from deployments.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
-from deployments.quota.rules import RUNTIME_MAX_S
+from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
+from deployments.placement.consent.rules import Machines
+from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
 from node.actors.rules.message import Message
 

@@ -8,16 +8,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from deployments.ensemble.workload.model import Workload
-from deployments.formats.entries import Entry
-from deployments.formats.repository import Repository
-from deployments.logs.cursor import Cursor
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.entries import Entry
+from deployments.spec.formats.repository import Repository
 
 if TYPE_CHECKING:
-    from deployments.formats.bundle import Bundle
     from deployments.models import Allocation
+    from deployments.spec.formats.bundle import Bundle
     from node.backup.models import Snapshot
     from node.backup.rules.snapshots import Entry as BackedUp
 

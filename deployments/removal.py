@@ -16,6 +16,8 @@ from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.access.open.publishing import publications_end
+from deployments.billing.usage.services import usage_keep
 from deployments.models import (
     Allocation,
     AllocationSample,
@@ -26,13 +28,11 @@ from deployments.models import (
     Job,
     Part,
 )
-from deployments.open.publishing import publications_end
 from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
 from deployments.services.series import kept_by_arrays
 from deployments.services.timeline import announce
-from deployments.usage.services import usage_keep
-from deployments.volume.unnamed import unnamed_drop
+from deployments.storage.volume.unnamed import unnamed_drop
 from node.machine.services.kept import kept_drop
 from node.wake import node_queue, wake
 

@@ -6,19 +6,19 @@ from django.db.models import Exists, OuterRef, Q
 
 from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.replaced import replaced_forget
-from deployments.allocation.services.samples import samples_forget
-from deployments.array.services import arrays_forget
-from deployments.cost.services.charges import charges_forget
-from deployments.exec.services import execs_forget
+from deployments.access.exec.services import execs_forget
+from deployments.access.open.token.services import tokens_forget
+from deployments.access.open.visits import visits_forget
+from deployments.billing.cost.services.charges import charges_forget
+from deployments.billing.usage.services import usage_sweep
+from deployments.lifecycle.allocation.services.replaced import replaced_forget
+from deployments.lifecycle.allocation.services.samples import samples_forget
+from deployments.lifecycle.array.services import arrays_forget
+from deployments.lifecycle.version.services import versions_forget
 from deployments.models import Allocation
-from deployments.open.token.services import tokens_forget
-from deployments.open.visits import visits_forget
 from deployments.removal import deployments_forget
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.transfer.incoming import incoming_forget
-from deployments.usage.services import usage_sweep
-from deployments.version.services import versions_forget
+from deployments.storage.transfer.incoming import incoming_forget
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[Rule] = [

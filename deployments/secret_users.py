@@ -10,16 +10,16 @@ from django.db.models import Q, TextField
 from django.db.models.functions import Cast
 
 from capabilities.models import Identity, TeamMembership
-from deployments.array.selectors import arrays_visible_to
-from deployments.ensemble.secrets import names_in, secrets_of
+from deployments.lifecycle.array.selectors import arrays_visible_to
+from deployments.lifecycle.schedule.selectors import schedules_visible_to
+from deployments.lifecycle.version.selectors import earlier_in_use, ensemble_in, versions_in_use
 from deployments.models import Array, Deployment, Schedule, Secret
 from deployments.rules import states
-from deployments.schedule.selectors import schedules_visible_to
-from deployments.secret.rules.registries import host_in
-from deployments.secret.selectors import Usable, usable_by
-from deployments.secret.services import with_logins
 from deployments.selectors import visible_to
-from deployments.version.selectors import earlier_in_use, ensemble_in, versions_in_use
+from deployments.spec.ensemble.secrets import names_in, secrets_of
+from deployments.storage.secret.rules.registries import host_in
+from deployments.storage.secret.selectors import Usable, usable_by
+from deployments.storage.secret.services import with_logins
 from deployments.waiting import planned
 
 User = Deployment | Schedule | Array

@@ -16,9 +16,9 @@ from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
-from deployments.ensemble.copies import writer_warnings
-from deployments.ensemble.problems import Problem
-from deployments.ensemble.standby import data_warnings
+from deployments.lifecycle.rights.rules import Rights, feels_rights
+from deployments.lifecycle.rights.services import tight_warnings
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import (
     UNLISTED,
     Allocation,
@@ -31,14 +31,14 @@ from deployments.models import (
     Sharing,
     Subnet,
 )
-from deployments.rights.rules import Rights, feels_rights
-from deployments.rights.services import tight_warnings
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
-from deployments.version.selectors import readable
+from deployments.spec.ensemble.copies import writer_warnings
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.ensemble.standby import data_warnings
 from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 

@@ -18,36 +18,36 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
-from deployments.bids.rules.request import PARTS_SINCE
-from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.rounds import own_nodes, sites_to_ask
-from deployments.consent.rules import Machines
-from deployments.content.services import pulled
-from deployments.cost.services.cover import demand_contracts, demand_room_under
-from deployments.ensemble import Parsed, Problem
-from deployments.ensemble.copies import writer_warnings
-from deployments.ensemble.model import AllocationType, Ensemble
-from deployments.ensemble.standby import data_warnings
-from deployments.files.services import demand_bundles
+from deployments.access.open.publishing import publications_pass_on
+from deployments.billing.cost.services.cover import demand_contracts, demand_room_under
 from deployments.given import Given, completed, read_given, with_runtime
+from deployments.lifecycle.content.services import pulled
+from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, feels_rights
+from deployments.lifecycle.rights.services import rights_on, tight_warnings
+from deployments.lifecycle.version.hours import hours_follow
+from deployments.lifecycle.version.services import version_create
 from deployments.models import Deployment
-from deployments.open.publishing import publications_pass_on
-from deployments.queue.services.queue import refuse_full
-from deployments.rights.rules import MAY_BE_TIGHT, feels_rights
-from deployments.rights.services import rights_on, tight_warnings
+from deployments.placement.bids.rules.request import PARTS_SINCE
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
+from deployments.placement.consent.rules import Machines
+from deployments.placement.queue.services.queue import refuse_full
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
 from deployments.rules.names import name_checked
 from deployments.rules.names import name_of as name_of
-from deployments.secret.services import demand_secrets
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
-from deployments.version.hours import hours_follow
-from deployments.version.services import version_create
-from deployments.volume.places import request_for
-from deployments.volume.services import refuse_second_writer
-from deployments.volume.told import volumes_told
+from deployments.spec.ensemble import Parsed, Problem
+from deployments.spec.ensemble.copies import writer_warnings
+from deployments.spec.ensemble.model import AllocationType, Ensemble
+from deployments.spec.ensemble.standby import data_warnings
+from deployments.storage.files.services import demand_bundles
+from deployments.storage.secret.services import demand_secrets
+from deployments.storage.volume.places import request_for
+from deployments.storage.volume.services import refuse_second_writer
+from deployments.storage.volume.told import volumes_told
 from node.machine.rules.succession import Predecessors
 from node.models import Node, Peer
 from node.wake import wake
@@ -207,5 +207,5 @@ def notices_record(
 
 
 def notices(parsed: Parsed) -> list[str]:
-    """Return a sentence for each member that has no effect; `deployments/ensemble/effects.py` lists them."""
+    """Return a sentence for each member that has no effect; `deployments/spec/ensemble/effects.py` lists them."""
     return [f"{problem.path}: {problem.message}" for problem in parsed.effects.idle]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.urls import path
 
 from deployments import views
-from deployments.allocation import views as allocation_views
+from deployments.lifecycle.allocation import views as allocation_views
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.moving import deployment_move
@@ -13,7 +13,7 @@ from deployments.pages.form import views as form_views
 from deployments.pages.tabs import hook, network
 from deployments.pages.tabs import views as tabs
 from deployments.pages.tabs.addresses import by_id, by_name
-from deployments.template.views import template_add
+from deployments.spec.template.views import template_add
 
 # The pages of one deployment: the end of the address, the view, and the name of the route.
 PAGES = (

@@ -10,11 +10,11 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED
-from deployments.consent.views import accept_posted
 from deployments.pages.allowances import give_posted
 from deployments.pages.listing import COLUMNS, listing, origins
 from deployments.pages.schedules import schedule_lines
+from deployments.placement.consent.rules import CONSENT_NEEDED
+from deployments.placement.consent.views import accept_posted
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT

@@ -7,14 +7,14 @@ from dataclasses import dataclass, replace
 
 from django.db.models import Q
 
-from deployments.ensemble.document import ensemble_of
-from deployments.ensemble.manifest import allocation_id
-from deployments.ensemble.model import AllocationSpec, Ensemble
-from deployments.ensemble.secrets import with_variables
+from deployments.lifecycle.version.selectors import ensemble_in, readable
 from deployments.models import Allocation, Array, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.versions import only
-from deployments.version.selectors import ensemble_in, readable
+from deployments.spec.ensemble.document import ensemble_of
+from deployments.spec.ensemble.manifest import allocation_id
+from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+from deployments.spec.ensemble.secrets import with_variables
 from node.models import Node
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
-from deployments.hook.views import hook_called
+from deployments.lifecycle.hook.views import hook_called
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
 from node.backup.views import backups
@@ -25,16 +25,16 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("api/", include("dmsweb.api.urls")),
     path("nodes/", include("node.urls")),
     path("deployments/", include("deployments.urls")),
-    path("volumes/", include("deployments.volume.urls")),
-    path("volumes/", include("deployments.browse.urls")),
-    path("volumes/", include("deployments.backup.urls")),
-    path("images/", include("deployments.image.urls")),
-    path("schedules/", include("deployments.schedule.urls")),
+    path("volumes/", include("deployments.storage.volume.urls")),
+    path("volumes/", include("deployments.access.browse.urls")),
+    path("volumes/", include("deployments.storage.backup.urls")),
+    path("images/", include("deployments.storage.image.urls")),
+    path("schedules/", include("deployments.lifecycle.schedule.urls")),
     path("secrets/", include("deployments.pages.secrets")),
-    path("vm-images/", include("deployments.vm.urls")),
-    path("queue/", include("deployments.queue.urls")),
-    path("usage/", include("deployments.usage.urls")),
-    path("costs/", include("deployments.cost.urls")),
+    path("vm-images/", include("deployments.lifecycle.vm.urls")),
+    path("queue/", include("deployments.placement.queue.urls")),
+    path("usage/", include("deployments.billing.usage.urls")),
+    path("costs/", include("deployments.billing.cost.urls")),
     path("jobs/", include("deployments.remote.urls")),
     path("notices/", include("node.notice.urls")),
     path("hooks/<str:secret>", hook_called, name="hook"),

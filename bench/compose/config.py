@@ -18,10 +18,10 @@ from pathlib import Path
 
 import yaml
 
-from deployments.ensemble import units
-from deployments.ensemble.problems import Problem
-from deployments.ensemble.workload.forms import SIZES
-from deployments.translate import Translation, translate
+from deployments.spec.ensemble import units
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.ensemble.workload.forms import SIZES
+from deployments.spec.translate import Translation, translate
 from dmsweb.cli.files.compose import contents, lister, reader
 from dmsweb.cli.files.uploads import Uploads
 

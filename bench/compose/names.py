@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from deployments.translate.notes import Notes, Section
-from deployments.translate.ports import read_ports
-from deployments.translate.project.read import Project
-from deployments.translate.project.variables import DOTENV, variables_of
+from deployments.spec.translate.notes import Notes, Section
+from deployments.spec.translate.ports import read_ports
+from deployments.spec.translate.project.read import Project
+from deployments.spec.translate.project.variables import DOTENV, variables_of
 from dmsweb.cli.files.compose import contents, converted
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")

@@ -10,7 +10,7 @@ and what is modelled is said in bench/README.md.
     healing    a network cut in two, and one whose members come and go
     flooding   `node.network.admission` and `scores` against neighbours that flood
     sybils     one owner of many ids
-    asking     bid requests through a modelled mesh, answered by `deployments.bids.rules.sampling`
+    asking     bid requests through a modelled mesh, answered by `deployments.placement.bids.rules.sampling`
     sites/     orchestrators and providers that run the product's `reconcile`
     market     who bids and who wins, by the product's ledger and matching
     uptime     when each service ran, and in how many places

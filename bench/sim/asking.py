@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.rules.sampling import Tally, answered, begin, widen
+from deployments.placement.bids.rules.sampling import Tally, answered, begin, widen
 
 # Each picks half as many neighbours, and is picked by as many.
 DEGREE = 8

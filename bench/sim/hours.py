@@ -10,8 +10,8 @@ from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node
 from bench.sim.uptime import Service
-from deployments.ensemble.model import AllocationSpec
 from deployments.rules.versions import Wanted
+from deployments.spec.ensemble.model import AllocationSpec
 from node.machine.rules.resources import Resources
 
 SUBMIT_S = 120.0

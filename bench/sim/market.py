@@ -11,9 +11,9 @@ from bench.sim.asking import Mesh, ask
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Node, World
 from bench.sim.uptime import Service
-from deployments.bids.rules.sampling import lot
 from deployments.engine.subjects import Instance, Machine
-from deployments.matching import NodeDemand, Offer, Problem, Traits, cost_of, place
+from deployments.placement.bids.rules.sampling import lot
+from deployments.placement.matching import NodeDemand, Offer, Problem, Traits, cost_of, place
 from node.machine.rules.ledger import LedgerItem, LedgerView, gaps, view_of
 from node.machine.rules.resources import Resources
 

@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass
 
 from bench.sim.asking import Mesh, ask
-from deployments.bids.rules.sampling import begin, entitled, lot
+from deployments.placement.bids.rules.sampling import begin, entitled, lot
 
 WANTED = 5
 

@@ -15,17 +15,18 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import needed, runtime_of
-from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.predecessors import verified_outdated, verified_predecessors
-from deployments.cost.services.cover import demand_cover
+from deployments.billing.cost.services.cover import demand_cover
 from deployments.engine import instances
 from deployments.engine.wishes import reopen
-from deployments.ensemble.model import Ensemble
+from deployments.lifecycle.version.selectors import ensembles_of
+from deployments.lifecycle.version.services import version_add, version_create
 from deployments.models import Allocation, Deployment, Job
+from deployments.placement.bids.rules.request import needed, runtime_of
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.predecessors import verified_outdated, verified_predecessors
+from deployments.placement.quota.services import demand_in, enforce
 from deployments.placement.services.choice import priced_of
 from deployments.placement.services.commit import commit_placement
-from deployments.quota.services import demand_in, enforce
 from deployments.remote.messages import INSTANCES_MAX, PartOf, WantedInstance
 from deployments.remote.services import bids, jobs
 from deployments.rules.demand import LASTS, Demand
@@ -33,9 +34,8 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import COMMITTING, Desired
 from deployments.rules.versions import only
 from deployments.services.timeline import record
-from deployments.version.selectors import ensembles_of
-from deployments.version.services import version_add, version_create
-from deployments.volume.remote.selectors import demand_stored
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.volume.remote.selectors import demand_stored
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.rules.succession import Predecessors, excess, larger
 from node.machine.services.ledger import lenders_of

@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from capabilities.paging import under
 from capabilities.rules.snapshot import snapshot
+from deployments.access.subnet.orchestrator import Followed
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Facts, Waiting, Won
@@ -31,7 +32,6 @@ from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import lines_together
-from deployments.subnet.orchestrator import Followed
 from node.logger.rules.context import about
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE

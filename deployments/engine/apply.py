@@ -9,8 +9,7 @@ from itertools import zip_longest
 from typing import TypeGuard
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.lifecycle import allocations_stop, allocations_write_off, ask_start
-from deployments.allocation.services.waking import wake_nodes
+from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.effects import wish_of
@@ -18,9 +17,15 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
 from deployments.engine.rules.retiring import displacement
 from deployments.engine.update import course
+from deployments.lifecycle.allocation.services.lifecycle import (
+    allocations_stop,
+    allocations_write_off,
+    ask_start,
+)
+from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import LOCK_ORDER, Allocation, Deployment, Job, Part
-from deployments.open.publishing import publications_pass_on
-from deployments.queue.services import queue
+from deployments.placement.queue.services import queue
 from deployments.remote.services.parts import part_release, parts_tell
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
@@ -31,7 +36,6 @@ from deployments.services.series import series_wake
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
-from deployments.version.selectors import ensemble_in
 from node.logger.rules.context import bind
 from node.logger.rules.spans import happened
 from node.machine.services.kept import kept_drop

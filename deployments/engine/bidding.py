@@ -11,30 +11,30 @@ from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
 from deployments import gate
-from deployments.bids.rules.request import OutdatedThere, Requested
-from deployments.bids.services import bidding, rounds
-from deployments.bids.services.predecessors import Change, beside_own, replaced_by
-from deployments.cost.rules.tariff import storage_words
-from deployments.cost.services.budgets import USED_UP
+from deployments.billing.cost.rules.tariff import storage_words
+from deployments.billing.cost.services.budgets import USED_UP
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit, Plan
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
 from deployments.engine.subjects import Machine
 from deployments.engine.update import moves
-from deployments.ensemble.model import Ensemble
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Bid, BidRequest, Deployment
+from deployments.placement.bids.rules.request import OutdatedThere, Requested
+from deployments.placement.bids.services import bidding, rounds
+from deployments.placement.bids.services.predecessors import Change, beside_own, replaced_by
+from deployments.placement.queue.services import queue
 from deployments.placement.services.choice import offer_of, priced_of, round_decide
 from deployments.placement.services.commit import commit_placement
-from deployments.queue.services import queue
 from deployments.remote.services.parts import parts_open
 from deployments.rules.events import EventKind
 from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import narrowed
 from deployments.services.timeline import record
-from deployments.version.selectors import ensemble_in
-from deployments.volume.places import request_of
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.volume.places import request_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node, Peer
 from node.peers.services.remote_nodes import peer_keys

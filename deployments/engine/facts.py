@@ -10,11 +10,9 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 
-from deployments.allocation.rules.health import Unwaited
 from deployments.engine.rules.phases import TOLD_TO_RUN, Phase
 from deployments.engine.subjects import Instance, Job, Machine, Move, Part, Predecessor, Update
-from deployments.ensemble.groups import groups_of
-from deployments.ensemble.model import UpdateSpec
+from deployments.lifecycle.allocation.rules.health import Unwaited
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
     WANTED,
@@ -24,6 +22,8 @@ from deployments.rules.states import (
     UpdateState,
 )
 from deployments.rules.versions import Wanted, canaries
+from deployments.spec.ensemble.groups import groups_of
+from deployments.spec.ensemble.model import UpdateSpec
 
 
 @dataclass(frozen=True, slots=True)

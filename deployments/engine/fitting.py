@@ -9,22 +9,22 @@ from typing import Any
 
 from django.db import transaction
 
-from deployments.bids.services.predecessors import Change
-from deployments.consent.rules import Stranger
-from deployments.consent.selectors import allowed_sites_of
 from deployments.engine.bidding import change_in, pinned, request_in
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
 from deployments.engine.observe import observe
 from deployments.engine.rules import placing, retiring
 from deployments.engine.subjects import Update
-from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
+from deployments.placement.bids.services.predecessors import Change
+from deployments.placement.consent.rules import Stranger
+from deployments.placement.consent.selectors import allowed_sites_of
+from deployments.placement.plan.services import previews, strangers_for, winners_of, within
 from deployments.placement.services.choice import Priced
 from deployments.placement.services.neighbours import Neighbours, Placed
-from deployments.plan.services import previews, strangers_for, winners_of, within
 from deployments.rules.reasons import Line
 from deployments.rules.versions import outline
+from deployments.spec.ensemble.model import Ensemble
 from node.machine.services.ledger import NOBODY_AHEAD
 
 

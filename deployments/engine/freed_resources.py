@@ -8,7 +8,7 @@ from uuid import UUID
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.queue.services import queue
+from deployments.placement.queue.services import queue
 from node.machine.services.drain import drained
 from node.machine.services.hardware import usage_of
 from node.models import Node

@@ -11,19 +11,19 @@ from datetime import datetime
 from django.db.models import QuerySet
 
 from capabilities.rules.snapshot import read_once
-from deployments.allocation.rules.recovery import sharers
-from deployments.allocation.services.lifecycle import allocations_stop
-from deployments.allocation.services.names import arrange_soon
-from deployments.allocation.services.recovery import attempt_again, attempt_end_ask
-from deployments.allocation.services.waking import wake_nodes
-from deployments.ensemble.document import allocation_document
-from deployments.ensemble.parts import with_environment
+from deployments.lifecycle.allocation.rules.recovery import sharers
+from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
+from deployments.lifecycle.allocation.services.names import arrange_soon
+from deployments.lifecycle.allocation.services.recovery import attempt_again, attempt_end_ask
+from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.placement.services.commit import commit_again
 from deployments.remote.services.parts import environment_of, note_unkept, parts_tell
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.version.selectors import ensemble_in, wanted_in
-from deployments.volume.places import note_left_behind
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.parts import with_environment
+from deployments.storage.volume.places import note_left_behind
 from node.machine.services.ledger import keep
 from node.models import Node
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from deployments.access.subnet.orchestrator import Followed, subnet_follow
+from deployments.access.subnet.provider import plan_accept
 from deployments.engine.facts import Facts
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import Deployment
 from deployments.remote.services.parts import parts_renew
 from deployments.rules.states import Desired
-from deployments.subnet.orchestrator import Followed, subnet_follow
-from deployments.subnet.provider import plan_accept
-from deployments.version.selectors import readable
 
 
 def network_follow(deployment: Deployment, facts: Facts, now: datetime) -> Followed:

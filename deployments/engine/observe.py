@@ -16,14 +16,15 @@ from django.db.models import Exists, Min, OuterRef, Q
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments import models
-from deployments.allocation.rules.health import UNREADY, Unwaited
-from deployments.allocation.services.health import unwaited
-from deployments.allocation.services.uptime import trouble_of
 from deployments.engine.facts import Bidding, Facts, Open, Trouble
 from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor
 from deployments.engine.update.course import moved_at, update_of
+from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
+from deployments.lifecycle.allocation.services.health import unwaited
+from deployments.lifecycle.allocation.services.uptime import trouble_of
+from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Deployment
-from deployments.queue.services.queue import right_lost
+from deployments.placement.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
 from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
 from deployments.rules.states import (
@@ -38,7 +39,6 @@ from deployments.rules.states import (
 from deployments.rules.versions import Wanted
 from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
-from deployments.version.selectors import wanted_in
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
 from node.models import Node
 from node.peers.selectors.names import SiteNames

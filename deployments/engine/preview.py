@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.services.rounds import changes_parts
 from deployments.engine.bidding import Bidder, machine_of, won_by
 from deployments.engine.facts import Facts, Unplaced, Won
 from deployments.engine.forecast import forecast, waits_for
@@ -16,11 +15,12 @@ from deployments.engine.observe import observe, predecessors_of
 from deployments.engine.plan import Action
 from deployments.engine.reconcile import reconcile
 from deployments.engine.subjects import Part
-from deployments.ensemble import levels
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.plan.services import Trial
+from deployments.placement.bids.services.rounds import changes_parts
+from deployments.placement.plan.services import Trial
 from deployments.rules.versions import outline
+from deployments.spec.ensemble import levels
 from node.peers.selectors.names import SiteNames
 
 

@@ -13,10 +13,10 @@ from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import allocations_stop
+from deployments.access.subnet.provider import plan_accept
 from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, locked
-from deployments.ensemble import parse_document
+from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.services.commit import lock_for_commits, promise_again
 from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
@@ -28,7 +28,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
-from deployments.subnet.provider import plan_accept
+from deployments.spec.ensemble import parse_document
 
 
 def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deployment:

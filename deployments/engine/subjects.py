@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from uuid import UUID
 
-from deployments.allocation.rules.health import ready
 from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, phase_of
-from deployments.ensemble.model import HEALTHY, STARTED
+from deployments.lifecycle.allocation.rules.health import ready
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -22,6 +21,7 @@ from deployments.rules.states import (
     UpdateState,
 )
 from deployments.rules.versions import Wanted
+from deployments.spec.ensemble.model import HEALTHY, STARTED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,14 +16,13 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
-from deployments.allocation.services.waking import wake_nodes
-from deployments.bids.services.predecessors import replaced_by
+from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
-from deployments.ensemble.graph import tasks_between
-from deployments.ensemble.groups import with_their_groups
+from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
-from deployments.open.publishing import publications_pass_on
+from deployments.placement.bids.services.predecessors import replaced_by
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
@@ -31,10 +30,11 @@ from deployments.services.series import refuse_array_task
 from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
+from deployments.spec.ensemble.graph import tasks_between
+from deployments.spec.ensemble.groups import with_their_groups
+from deployments.storage.volume.services import refuse_second_writer
+from deployments.storage.volume.told import volumes_told
 from deployments.submit import deadline_seconds, refuse_unready
-from deployments.version.selectors import ensemble_in
-from deployments.volume.services import refuse_second_writer
-from deployments.volume.told import volumes_told
 
 Status = Allocation.Status
 

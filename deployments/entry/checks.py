@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.exec.services import EXEC
+from deployments.access.exec.services import EXEC
+from deployments.access.sharing.checks import allocation_refused
 from deployments.models import Allocation, ExecSession
 from deployments.rules import states
 from deployments.rules.browsing import CHANGING
 from deployments.rules.paths import path_at
-from deployments.sharing.checks import allocation_refused
-from deployments.volume.remote.selectors import stored_refused
-from deployments.volume.selectors import volume_refused
+from deployments.storage.volume.remote.selectors import stored_refused
+from deployments.storage.volume.selectors import volume_refused
 
 
 def exec_refused(identity: Identity, session: ExecSession) -> Refusal | None:

@@ -10,13 +10,13 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.ensemble.document import allocation_of
-from deployments.ensemble.model import AllocationSpec
-from deployments.ensemble.workload.model import Workload
 from deployments.rules import states
 from deployments.rules.failures import explain
 from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
+from deployments.spec.ensemble.document import allocation_of
+from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.workload.model import Workload
 from node.machine.rules.instances import instance_id, public_id
 from node.machine.rules.resources import Resources
 from node.models import Node

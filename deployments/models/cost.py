@@ -13,10 +13,10 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.cost.rules.amounts import ChargeKind
-from deployments.cost.rules.contract import SignedContract, short
-from deployments.cost.rules.spans import OPEN, Span, moment
-from deployments.cost.rules.statement import SignedStatement, StatementState
+from deployments.billing.cost.rules.amounts import ChargeKind
+from deployments.billing.cost.rules.contract import SignedContract, short
+from deployments.billing.cost.rules.spans import OPEN, Span, moment
+from deployments.billing.cost.rules.statement import SignedStatement, StatementState
 
 
 class PriceLimit(Recorded):

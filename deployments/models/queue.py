@@ -10,9 +10,9 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.ensemble.model import IfMissed, IfRunning, Timing
 from deployments.models.deployment import OF_SCHEDULE
 from deployments.rules.states import RunState, choices_of
+from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 
 
 class QueueGroup(Recorded):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.db import models
 from django.utils import timezone
 
-from deployments.subnet.rules.parties import Memory, Outage
-from deployments.subnet.rules.wire import Plan, Report
+from deployments.access.subnet.rules.parties import Memory, Outage
+from deployments.access.subnet.rules.wire import Plan, Report
 from node.models import Node
 
 

@@ -11,13 +11,13 @@ from django.http import HttpRequest
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.bids.services.rounds import own_nodes
-from deployments.ensemble import parse
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.model import Ensemble
 from deployments.pages.editor import translated
+from deployments.placement.bids.services.rounds import own_nodes
 from deployments.rules.confinement import allowances_missing
 from deployments.rules.reasons import Line
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import Ensemble
 from node.actors import invocation
 from node.allowance.rules import lets
 from node.allowance.services import allowed_to

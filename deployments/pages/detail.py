@@ -13,12 +13,11 @@ from django.db.models import F, Q, QuerySet
 from django.db.models.fields.json import KT
 from django.utils import timezone
 
-from deployments.allocation.rules.health import ready
-from deployments.ensemble.problems import Problem
+from deployments.access.open.probes import PROBES
+from deployments.access.open.routes import service_of
+from deployments.lifecycle.allocation.rules.health import ready
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
-from deployments.open.probes import PROBES
-from deployments.open.routes import service_of
 from deployments.pages.change.progress import Moving, Progress, moving_of, progress_of
 from deployments.pages.rules.progress import Line, Step, steps, timeline
 from deployments.pages.sites import (
@@ -33,12 +32,13 @@ from deployments.pages.sites import (
     job_of,
     parts_of,
 )
-from deployments.price.services import total_of
-from deployments.queue.services.queue import Position, standing
+from deployments.placement.price.services import total_of
+from deployments.placement.queue.services.queue import Position, standing
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import warnings_of
-from deployments.volume.unnamed import going_with
+from deployments.spec.ensemble.problems import Problem
+from deployments.storage.volume.unnamed import going_with
 from node.capability.rules.money import Total
 from node.machine.services.kept import kept_size
 from node.models import KeptContainer

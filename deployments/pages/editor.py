@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble import parse
 from deployments.rules.names import NAME_MAX
-from deployments.translate import Translation, services_of, translate
+from deployments.spec.ensemble import parse
+from deployments.spec.translate import Translation, services_of, translate
 from node.machine.services.ports import lowest_port
 
 

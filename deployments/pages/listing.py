@@ -13,11 +13,11 @@ from django.db.models import Count, F, Q, QuerySet
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from capabilities.services import sees_all
-from deployments.array.selectors import arrays_visible_to
+from deployments.access.open.selectors import Publication, publications
+from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.models import Allocation, Array, Deployment, Part
-from deployments.open.selectors import Publication, publications
 from deployments.pages.arrays.lines import SHOWN, ArrayLine, array_lines, array_totals
-from deployments.queue.services.queue import places as queue_places
+from deployments.placement.queue.services.queue import places as queue_places
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import listed_for, needed_by
 from node.machine.rules.resources import Resources

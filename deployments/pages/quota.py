@@ -12,10 +12,10 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
 from capabilities.models import Identity
-from deployments.price.services import limit_of
-from deployments.price.views import LIMIT
-from deployments.quota.rules import KINDS, Kind
-from deployments.quota.services import limits_of, used_by
+from deployments.placement.price.services import limit_of
+from deployments.placement.price.views import LIMIT
+from deployments.placement.quota.rules import KINDS, Kind
+from deployments.placement.quota.services import limits_of, used_by
 from node.actors import invocation
 from node.pages.requests import invoke, refusals_told
 from node.pages.rules.meters import Meter

@@ -9,9 +9,9 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.schedule.entries import entries_of
-from deployments.schedule.messages import ScheduleEntry
-from deployments.schedule.selectors import schedules_listed_for
+from deployments.lifecycle.schedule.entries import entries_of
+from deployments.lifecycle.schedule.messages import ScheduleEntry
+from deployments.lifecycle.schedule.selectors import schedules_listed_for
 from node.pages.stored import SEARCH_MAX
 
 LINES_MAX: Final = 10

@@ -13,9 +13,9 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.secret.selectors import demand_own_secret, secrets_visible_to
+from deployments.access.sharing.teams import own_teams
 from deployments.secret_users import kind_of, seen_by, users_of
-from deployments.sharing.teams import own_teams
+from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
 from node.pages.stored import stored_page

@@ -9,11 +9,11 @@ from typing import Any
 from django.core.paginator import Page, Paginator
 from django.db.models import Count, F
 
-from deployments.graph.rules import word_of, worst
-from deployments.graph.selectors import edge_ends, ensemble_graph
-from deployments.matching import TERMS
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
 from deployments.pages.rules.graph import Drawing, Member, Vertex, Way, draw
+from deployments.placement.graph.rules import word_of, worst
+from deployments.placement.graph.selectors import edge_ends, ensemble_graph
+from deployments.placement.matching import TERMS
 from deployments.placement.services.choice import comparison, priced_of, weights_for
 from deployments.remote.selectors import nodes_of
 from node.capability.rules.comparator import Line

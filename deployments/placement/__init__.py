@@ -1,1 +1,1 @@
-"""Placement: the choice of one bid for each ensemble node, its commit, and plans."""
+"""Where work runs: bids, the choice among them, the commit, and what may hold it back."""

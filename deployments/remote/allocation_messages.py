@@ -13,9 +13,9 @@ from typing import Any, Literal
 from pydantic import Field, field_validator
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.exec.messages import ExecOptions
-from deployments.logs.cursor import Cursor
-from deployments.logs.query import PREVIOUS, LogQuery
+from deployments.access.exec.messages import ExecOptions
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.rules.browsing import Act, Pausing
 from node.actors.rules.message import Message
 

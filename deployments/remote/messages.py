@@ -11,10 +11,10 @@ from typing import Annotated, Any, TypeVar
 from pydantic import AwareDatetime, Field, ValidationError, field_validator
 
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import PREDECESSORS_MAX
+from deployments.access.subnet.rules.wire import MEMBERS_MAX
+from deployments.placement.bids.rules.request import PREDECESSORS_MAX
 from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceReport
 from deployments.rules.states import Desired
-from deployments.subnet.rules.wire import MEMBERS_MAX
 from node.actors.rules.message import Message
 from node.volume.people import KEY_PATTERN
 

@@ -14,7 +14,7 @@ from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import sees_all
-from deployments.bids.selectors import received
+from deployments.placement.bids.selectors import received
 from deployments.remote.selectors import jobs
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to

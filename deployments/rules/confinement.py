@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from capabilities.rules.refusal import Reason
-from deployments.ensemble.workload.options import SHARED_NETWORK
 from deployments.rules.host_paths import host_path, means_engine, reaches_engine
+from deployments.spec.ensemble.workload.options import SHARED_NETWORK
 from node.allowance.rules import DOCKER_SOCKET, Way, covers, fewest, for_device, for_path, instead_of, name_of
 
 # A forbidden option: the allowance that it needs, its path in the document, and a message.

@@ -7,8 +7,8 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.model import ResourceSpec
 from deployments.rules.reasons import Line, complete
+from deployments.spec.ensemble.model import ResourceSpec
 from node.machine.rules.quantities import show_bytes
 
 

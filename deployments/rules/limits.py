@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeVar
 
-from deployments.ensemble.model import LIMIT, OFFER
+from deployments.spec.ensemble.model import LIMIT, OFFER
 from node.machine.rules.quantities import parse_centicores, show_bytes
 from node.machine.rules.resources import Resources
 

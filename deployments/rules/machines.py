@@ -7,9 +7,9 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
-from deployments.ensemble.model import Ensemble
-from deployments.ensemble.problems import Problem
 from deployments.rules.reasons import NONE_SO_LARGE, Line, line, may_pass
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.problems import Problem
 from node.machine.rules.ledger import TOO_SMALL
 
 # The path of the warnings. They have no line, because the placement causes them and not the text.

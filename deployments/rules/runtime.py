@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from deployments.ensemble.graph import levels
-from deployments.ensemble.model import COMPLETED, AllocationType, Ensemble
+from deployments.spec.ensemble.graph import levels
+from deployments.spec.ensemble.model import COMPLETED, AllocationType, Ensemble
 
 
 def allocation_limits(ensemble: Ensemble) -> dict[str, float]:

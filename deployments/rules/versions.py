@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import Any, Final
 
-from deployments.ensemble.document import allocation_document
-from deployments.ensemble.graph import far_dependencies
-from deployments.ensemble.model import (
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.graph import far_dependencies
+from deployments.spec.ensemble.model import (
     START_FIRST,
     STOP_FIRST,
     AllocationSpec,
@@ -20,8 +20,8 @@ from deployments.ensemble.model import (
     NodeSpec,
     UpdateSpec,
 )
-from deployments.ensemble.parts import part_of
-from deployments.ensemble.workload.options import HOST
+from deployments.spec.ensemble.parts import part_of
+from deployments.spec.ensemble.workload.options import HOST
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.model import Ensemble
 from deployments.rules.confinement import allowances_missing, allowances_needed, ensemble_violations
 from deployments.services.stop import ADVANCE as ADVANCE
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import Ensemble
 from node.allowance.services import allowed_to, way_to
 from node.models import Node
 

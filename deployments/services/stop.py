@@ -6,13 +6,13 @@ from datetime import datetime, timedelta
 
 from django.db.models import QuerySet
 
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.rules.demand import LASTS
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.selectors import launched
 from deployments.services.timeline import announce, record
-from deployments.version.selectors import ensemble_in
 from node.models import Node
 from node.wake import wake
 

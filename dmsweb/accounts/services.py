@@ -21,7 +21,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.models import Quota
-from deployments.quota.services import NOTHING, limits_in
+from deployments.placement.quota.services import NOTHING, limits_in
 from deployments.selectors import in_queue
 from deployments.services.stop import ADVANCE
 from dmsweb.accounts.live import account_changed

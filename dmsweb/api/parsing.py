@@ -8,7 +8,7 @@ from typing import IO, Any
 from rest_framework.exceptions import ParseError
 from rest_framework.parsers import BaseParser, JSONParser
 
-from deployments.formats.bundle import unframed
+from deployments.spec.formats.bundle import unframed
 
 
 class BoundedJSON(JSONParser):

@@ -13,7 +13,7 @@ from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase
 
 from capabilities.connections import disconnect
-from deployments.sharing.checks import Check, CheckedStream
+from deployments.access.sharing.checks import Check, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.sockets.access import Entrance, entrance_of
 from dmsweb.sockets.watch import Lapsed, look_at, watched

@@ -29,11 +29,11 @@ from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.services import store_of
-from deployments.formats.bundle import ASKED_MAX
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.access.sharing.checks import capability_refused
 from deployments.outside import FileStore
-from deployments.sharing.checks import capability_refused
+from deployments.spec.formats.bundle import ASKED_MAX
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.storage.files.services import store_of
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
 from dmsweb.api.limits import Application, BodyRefused, Receive, Scope, Send, in_time

@@ -6,16 +6,16 @@ from django.urls import include, path
 from drf_spectacular.views import SpectacularAPIView
 from rest_framework.routers import DefaultRouter, Route
 
+from deployments.access.exec.api import ExecSessionViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
-from deployments.bids.api import BidRequestViewSet, BidViewSet
-from deployments.change.api import VersionViewSet
 from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
 from deployments.entry.api.volumes import VolumeViewSet
-from deployments.exec.api import ExecSessionViewSet
-from deployments.image.api import ImageViewSet
+from deployments.lifecycle.change.api import VersionViewSet
+from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
-from deployments.secret.api import SecretViewSet
-from deployments.transfer.api import TransferViewSet
+from deployments.storage.image.api import ImageViewSet
+from deployments.storage.secret.api import SecretViewSet
+from deployments.storage.transfer.api import TransferViewSet
 from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView

@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
 from dmsweb.backup.saving import gathered

@@ -10,8 +10,8 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.rules.assignments import Ending
-from deployments.allocation.services.reports import allocation_ended
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.reports import allocation_ended
 from deployments.models import Allocation
 from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules.failures import Cause

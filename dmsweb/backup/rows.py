@@ -10,12 +10,12 @@ from typing import Final
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from deployments.files.services import files_in_use, files_kept
-from deployments.formats.results import Left
-from deployments.logs.text import notice
+from deployments.access.logs.text import notice
 from deployments.models import Allocation, DeploymentEvent, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.spec.formats.results import Left
+from deployments.storage.files.services import files_in_use, files_kept
 from dmsweb.backup.contents import LeftOut
 from node.backup.selectors import open_runs
 from node.backup.services import site_did

@@ -20,7 +20,7 @@ from capabilities.caller import identity_of
 from capabilities.models import AuditEntry, AuditSeal, Identity
 from capabilities.selectors import audit_visible_to
 from capabilities.services import is_root
-from deployments.exec.services import ENDED, EXEC
+from deployments.access.exec.services import ENDED, EXEC
 from deployments.models import Deployment
 from dmsweb.pages.sentences import Find, Span, sentence, session_sentence
 from node.models import Node, Peer

@@ -16,11 +16,11 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.models import Identity
-from deployments.array.selectors import arrays_visible_to
-from deployments.schedule.selectors import schedules_listed_for
-from deployments.secret.selectors import secrets_visible_to
+from deployments.lifecycle.array.selectors import arrays_visible_to
+from deployments.lifecycle.schedule.selectors import schedules_listed_for
 from deployments.selectors import listed_for
-from deployments.volume.selectors import volumes_visible_to
+from deployments.storage.secret.selectors import secrets_visible_to
+from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
 from dmsweb.pages.navigation import DEPLOYMENTS, navigation
 from node.actors.invocation import may

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from django.urls import include, path
 
-from deployments.consent.views import work_places
-from deployments.lending.views import lending
 from deployments.pages.quota import quota_page
-from deployments.price.views import price_limit
+from deployments.placement.consent.views import work_places
+from deployments.placement.price.views import price_limit
+from deployments.remote.lending.views import lending
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token

@@ -12,12 +12,12 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
-from deployments.array.selectors import arrays_visible_to
-from deployments.lending.behaviors import STATUS as LENDING
+from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.models import Array, Deployment, LendingPause
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
 from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
+from deployments.remote.lending.behaviors import STATUS as LENDING
 from deployments.rules import states
 from deployments.selectors import latest_events, listed_for
 from deployments.views import INFO, LIST, NEW

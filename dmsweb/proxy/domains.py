@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 from django.db import DatabaseError, close_old_connections
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.open.publishing import domains
+from deployments.access.open.publishing import domains
 from dmsweb.request_threads import in_request_thread
 from node.site.rules import PublicNames
 from node.site.selectors import public_names

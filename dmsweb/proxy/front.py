@@ -22,8 +22,8 @@ from django.template.loader import render_to_string
 from capabilities.rules.hosts import loopback
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.open.services import CONNECTIONS
-from deployments.open.visits import visit_enter
+from deployments.access.open.services import CONNECTIONS
+from deployments.access.open.visits import visit_enter
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES

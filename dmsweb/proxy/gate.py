@@ -23,13 +23,13 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
+from deployments.access.open.publishing import open_to_all
+from deployments.access.open.routes import service_of
+from deployments.access.open.selectors import access_at, addresses
+from deployments.access.open.services import Ticket, open_refused
+from deployments.access.open.token.services import token_of
+from deployments.access.open.visits import allocation_at, visit_of
 from deployments.models import Access
-from deployments.open.publishing import open_to_all
-from deployments.open.routes import service_of
-from deployments.open.selectors import access_at, addresses
-from deployments.open.services import Ticket, open_refused
-from deployments.open.token.services import token_of
-from deployments.open.visits import allocation_at, visit_of
 from dmsweb.sockets.access import Entrance
 from dmsweb.sockets.watch import watched
 from node.actors.rules.limits import address_key

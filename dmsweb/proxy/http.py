@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.open.routes import Copy
+from deployments.access.open.routes import Copy
 from deployments.outside import Unopened
 from dmsweb.proxy.connection import ServiceConnection
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser

@@ -17,12 +17,12 @@ from capabilities.caller import identity_of
 from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
+from deployments.access.open.routes import allocation_meant, service_of
+from deployments.access.open.rules import PUBLISH
+from deployments.access.open.selectors import access_at
+from deployments.access.open.services import OPEN
+from deployments.access.open.visits import address_of, allocation_at, visit_ask
 from deployments.models import Access, Allocation, WebAddress
-from deployments.open.routes import allocation_meant, service_of
-from deployments.open.rules import PUBLISH
-from deployments.open.selectors import access_at
-from deployments.open.services import OPEN
-from deployments.open.visits import address_of, allocation_at, visit_ask
 from deployments.selectors import lacks_on, visible_to
 from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split

@@ -14,7 +14,7 @@ from websockets.typing import Origin, Subprotocol
 from websockets.uri import parse_uri
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.open.routes import Copy
+from deployments.access.open.routes import Copy
 from deployments.outside import Unopened
 from dmsweb.proxy.http import Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of

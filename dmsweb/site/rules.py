@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
-from deployments.open.rules import domain_named
+from deployments.access.open.rules import domain_named
 from dmsweb.accounts.openid.rules.groups import group_rules
 from node.notice.rules.addresses import schemes_check
 from node.peers.rules.addresses import address_check

@@ -16,8 +16,8 @@ from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
-from deployments.array.selectors import arrays_visible_to
-from deployments.cost.services.contracts import LIVE as COSTS
+from deployments.billing.cost.services.contracts import LIVE as COSTS
+from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance

@@ -17,8 +17,8 @@ from django.utils import timezone
 from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.logs import FOLLOWERS, log_check
-from deployments.logs.query import LogQuery, from_params
+from deployments.access.logs.query import LogQuery, from_params
+from deployments.lifecycle.allocation.logs import FOLLOWERS, log_check
 from deployments.outside import OUTSIDE
 from deployments.selectors import key_of
 from dmsweb.sockets.access import entrance
@@ -47,7 +47,7 @@ def wanted(params: dict[str, str]) -> LogQuery:
 class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     """The socket that sends {"text"} as the log grows and {"end": true} at its end.
 
-    `deployments.logs.query` describes the parameters of the address.
+    `deployments.access.logs.query` describes the parameters of the address.
     """
 
     async def connect(self) -> None:

@@ -18,9 +18,9 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
-from deployments.allocation.selectors import holder_of
+from deployments.access.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
+from deployments.lifecycle.allocation.selectors import holder_of
 from deployments.models import Allocation
-from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
 from deployments.outside import Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at

@@ -34,9 +34,9 @@ from django.db import connections
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.messages import SIZE_MAX
+from deployments.access.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
 from deployments.entry.checks import exec_refused
-from deployments.exec.messages import SIZE_MAX
-from deployments.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
 from deployments.outside import OUTSIDE, Terminal, Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import look_at, watched

@@ -18,7 +18,7 @@ from django.db import DatabaseError
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.sharing.checks import Check
+from deployments.access.sharing.checks import Check
 from dmsweb.sockets.access import Entrance, SiteEntrance
 from node.pages.live import account_group
 

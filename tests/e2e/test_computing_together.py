@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.template.library import templates
-from deployments.template.rules import fill
+from deployments.spec.template.library import templates
+from deployments.spec.template.rules import fill
 from tests.e2e.test_template_programs import TORCH, script
 from tests.integration.test_across import peer_of, status, where
 from tests.support.programs import PATIENCE_S, from_pypi, image, install

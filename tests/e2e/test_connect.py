@@ -16,7 +16,7 @@ import pytest
 from playwright.sync_api import expect
 
 from capabilities.rules.refusal import Refusal
-from deployments.subnet.clients.rules import CLIENT, NETWORK
+from deployments.access.subnet.clients.rules import CLIENT, NETWORK
 from dmsweb.testbed.shell import ip, run
 from tests.e2e.browser import chromium, open_tab, visitor
 from tests.support.namespaces import Namespace

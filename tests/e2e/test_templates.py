@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from bench.compose import images
-from deployments.ensemble.parse import parse
-from deployments.template.library import templates
-from deployments.template.rules import FOLDER, fill
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.template.library import templates
+from deployments.spec.template.rules import FOLDER, fill
 from tests.e2e.working import leave_nothing, reached, shut_down
 from tests.support.engine import client
 from tests.support.require import require

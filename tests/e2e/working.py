@@ -14,8 +14,8 @@ from typing import Any
 import docker
 import httpx
 
-from deployments.formats.bundle import FILES_VOLUME
 from deployments.rules.states import TERMINAL
+from deployments.spec.formats.bundle import FILES_VOLUME
 from node.machine.rules.ledger import STORED
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.image.rules import image_of
+from deployments.storage.image.rules import image_of
 from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.images.access import OWNER

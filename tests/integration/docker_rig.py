@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import pytest
 from docker import DockerClient
 
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 from tests.support import services
 from workers.executors.base import Execution, ExecutorError, State
 from workers.executors.docker import DockerExecutor

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 from tests.support.services import wait_for
 from workers.executors.base import Execution, State
 from workers.executors.order import ExecutionRequest

@@ -22,7 +22,7 @@ def main(rounds: int) -> None:
     from capabilities.rules.refusal import Refusal
     from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
-    from deployments.quota.services import quota_set
+    from deployments.placement.quota.services import quota_set
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE

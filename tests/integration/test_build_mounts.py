@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from deployments.formats.bundle import CACHES_VOLUME
+from deployments.spec.formats.bundle import CACHES_VOLUME
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.integration.test_docker_build import run

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from bench.chaos import storm
 from bench.chaos_plan import ENGINE, KINDS, PROCESSES, ROUND_S, WIPE, plan
-from deployments.ensemble.parse import parse
+from deployments.spec.ensemble.parse import parse
 from tests.support.require import require
 
 SEED = 1

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.image.rules import BUILT
+from deployments.storage.image.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman

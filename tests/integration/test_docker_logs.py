@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.logs.query import LogQuery
-from deployments.logs.text import plain
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import plain
 from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for

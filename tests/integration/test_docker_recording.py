@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.executors.docker import executor

@@ -12,14 +12,14 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from deployments.allocation.services import waking
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.lifecycle.allocation.services import waking
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.version.selectors import ensemble_in, wanted_in
 from node.models import Node, Reservation
 from tests.support import runner as run
 from tests.support.require import require

@@ -7,8 +7,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from node.firewall.rules.egress import Egress, Opening, Proof, Reach
 from tests.integration.docker_rig import wait_for
 from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig, node, place

@@ -14,8 +14,8 @@ from shlex import join
 import pytest
 from django.conf import LazySettings
 
-from deployments.ensemble.workload.hooks import PRE_START
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.hooks import PRE_START
+from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.testbed.shell import PATH, within
 from node.firewall.rules.egress import Egress, Opening, Proof
 from node.firewall.rules.standing import State as Standing

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from deployments.ensemble.model import HealthcheckSpec
+from deployments.spec.ensemble.model import HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
 from workers.executors.base import Cause, ExecutorError

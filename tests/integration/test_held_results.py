@@ -17,10 +17,10 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.files.services import results_left
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
+from deployments.storage.files.services import results_left
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask

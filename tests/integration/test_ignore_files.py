@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.entries import FILE
-from deployments.formats.ignore import Ignored
+from deployments.spec.formats.entries import FILE
+from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import Reader
 

@@ -16,6 +16,7 @@ from docker import DockerClient
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
+from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import (
     allocation_restart_ask,
@@ -23,7 +24,6 @@ from deployments.engine.wishes import (
     allocation_stop_ask,
     deployment_start,
 )
-from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.removal import deployments_delete
 from deployments.rules import states

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.logs.cursor import Cursor
-from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from deployments.allocation.rules.names import Layout, Naming
-from deployments.ensemble.workload.model import KEEP, Workload
-from deployments.ensemble.workload.networks import Network
-from deployments.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
+from deployments.access.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
+from deployments.lifecycle.allocation.rules.names import Layout, Naming
+from deployments.spec.ensemble.workload.model import KEEP, Workload
+from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.require import require
 from tests.support.world import INTERNET, INTERNET_NAME, Machine, World, world

@@ -18,15 +18,15 @@ from django.db import connection
 from docker import DockerClient
 
 from capabilities.models import Identity
-from deployments.allocation.rules.assignments import Assignment, Wish
-from deployments.allocation.services.lifecycle import allocations_stop, with_all
-from deployments.allocation.services.recovery import upcoming
-from deployments.files.services import store_of
-from deployments.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery
+from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.services.lifecycle import allocations_stop, with_all
+from deployments.lifecycle.allocation.services.recovery import upcoming
 from deployments.models import Allocation, Deployment, Secret
 from deployments.rules import states
-from deployments.secret.services import secret_set
 from deployments.services.stop import stop_ask
+from deployments.storage.files.services import store_of
+from deployments.storage.secret.services import secret_set
 from dmsweb.cli.files.scan import scan
 from node.models import Volume
 from tests.integration.docker_registry import Registry, push, registry

@@ -27,7 +27,7 @@ from deployments.outside import Command
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 executor = ProcessExecutor(did, pathlib.Path(home), backend=backend)
 found = executor.availability()
 answer = {"available": found.available, "detail": found.detail, "hint": found.hint}

@@ -13,10 +13,10 @@ from django.conf import settings
 from django.db import close_old_connections
 from django.utils import timezone
 
+from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.logs.query import LogQuery
+from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.loss import node_beat
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support import runner as run

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.subnet.rules.wire import Endpoint, Forward, Member, Name, Segment, Share, Way
+from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Name, Segment, Share, Way
 from dmsweb.testbed.shell import run
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
 from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from deployments.subnet.rules.wire import Relay, Way
+from deployments.access.subnet.rules.wire import Relay, Way
 from tests.support.plans import contradictory_plan
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of
 from tests.support.services import wait_for

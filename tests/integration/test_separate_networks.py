@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from docker import APIClient, DockerClient
 
-from deployments.ensemble.workload.model import KEEP
-from deployments.ensemble.workload.networks import IN_NETWORKS
 from deployments.models import Deployment
 from deployments.services.stop import stop_ask
+from deployments.spec.ensemble.workload.model import KEEP
+from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
 from tests.integration.test_take_over import (
     CHECK,

@@ -20,13 +20,13 @@ from docker import DockerClient
 from docker.models.containers import Container
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.change.services import change_apply, change_of
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.workload.model import KEEP, UNNAMED
+from deployments.lifecycle.change.services import change_apply, change_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask
+from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.support import versions

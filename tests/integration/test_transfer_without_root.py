@@ -9,8 +9,8 @@ import pytest
 from deployments.rules.states import TransferState
 from tests.support.engine import client
 from tests.support.trees import described, filled
-from tests.unit.deployments.transfer.test_copying import Place
-from tests.unit.deployments.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
+from tests.unit.deployments.storage.transfer.test_copying import Place
+from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 
 
 def test_the_programs_run_in_containers_and_keep_the_owners(

@@ -17,7 +17,7 @@ from deployments.models import Deployment, DeploymentEvent
 from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.services.stop import stop_ask
-from deployments.volume.unnamed import going_with, name_for
+from deployments.storage.volume.unnamed import going_with, name_for
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world

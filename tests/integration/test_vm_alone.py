@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.process_site import MIB, Bench
 from tests.support import guest
 from tests.support.require import require

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command
+from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.docker_rig import Rig
 from tests.support import guest
 from tests.support.require import require

@@ -6,7 +6,7 @@ import base64
 import random
 from ipaddress import IPv4Address, IPv4Network
 
-from deployments.subnet.rules.wire import Endpoint, Forward, Member, Name, Plan, Relay, Segment, Share
+from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Name, Plan, Relay, Segment, Share
 
 ODD_SUBNETS = ("0.0.0.0/0", "127.0.0.0/22", "10.216.0.0/16", "10.217.0.0/22", "224.0.0.0/24")
 ODD_HOSTS = ("0.0.0.0", "127.0.0.11", "169.254.9.9", "255.255.255.255", "198.51.100.1")  # noqa: S104

@@ -6,9 +6,9 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.allocation.rules.assignments import Prepared, Started, Wish
-from deployments.allocation.services.assignments import assignments_on
-from deployments.allocation.services.reports import reports_store
+from deployments.lifecycle.allocation.rules.assignments import Prepared, Started, Wish
+from deployments.lifecycle.allocation.services.assignments import assignments_on
+from deployments.lifecycle.allocation.services.reports import reports_store
 from deployments.models import Allocation
 from workers.runner.job import attempt_of
 

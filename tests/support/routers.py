@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from docker.models.containers import Container
 from docker.types import IPAMConfig, IPAMPool
 
-from deployments.subnet.rules.wire import Member, Name, Plan, Report, Segment, Share, Way
+from deployments.access.subnet.rules.wire import Member, Name, Plan, Report, Segment, Share, Way
 from tests.support.namespaces import MOCK_PORT, Arrival, Namespace
 from tests.support.require import require
 from tests.support.services import wait_for

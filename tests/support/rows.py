@@ -6,9 +6,9 @@ from typing import Any
 
 from django.db import transaction
 
-from deployments.ensemble.document import allocation_document
-from deployments.ensemble.model import AllocationSpec
 from deployments.models import Allocation, Deployment, Version
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.model import AllocationSpec
 from node.models import Node
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from deployments.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
 from deployments.models import Allocation
 from node.models import Node
 from workers.runner import reconciliation

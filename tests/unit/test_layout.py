@@ -60,7 +60,7 @@ def test_only_the_gate_asks_for_budget_quota_consent_and_allowances():
     files = (ROOT / "deployments").rglob("*.py")
     assert {str(one.relative_to(ROOT)) for one in files if checks.search(one.read_text("utf-8"))} == {
         "deployments/gate.py",
-        "deployments/plan/services.py",  # a plan lists what the gate would refuse
+        "deployments/placement/plan/services.py",  # a plan lists what the gate would refuse
         "deployments/engine/admission.py",  # a provider admits the jobs of other sites
         "deployments/remote/services/bids.py",
     }

@@ -12,7 +12,7 @@ import tarfile
 from collections.abc import Iterator
 from typing import Any
 
-from deployments.formats.archives import part, stored
+from deployments.spec.formats.archives import part, stored
 from workers.browse.packer import name_of, read_on
 from workers.browse.program import Output, run
 from workers.browse.tree import FILE, Fault

@@ -8,7 +8,7 @@ from typing import Final
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
-from deployments.volume.room import rooms_on
+from deployments.storage.volume.room import rooms_on
 from node.machine.rules.quantities import show_bytes
 from node.models import Volume
 from workers.browse.unpacker import Room

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from django.utils import timezone
 
-from deployments.files.services import results_left
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal
+from deployments.storage.files.services import results_left
 from workers.browse.here import KEPT, Files, request
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import browse

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.open.routes import Copy, Route, route_of
+from deployments.access.open.routes import Copy, Route, route_of
 from deployments.outside import OUTSIDE, Unopened
 from workers.connection.source import Connected, Factory
 from workers.connection.threads import in_thread

@@ -16,8 +16,8 @@ from websockets.exceptions import InvalidHandshake, InvalidStatus, InvalidURI
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.open.rules import OPEN_SINCE, PIECE_BYTES
 from deployments.models import Allocation
-from deployments.open.rules import OPEN_SINCE, PIECE_BYTES
 from deployments.outside import Unopened
 from deployments.remote.services.routing import route_to_allocation, site_of
 from node.models import Peer

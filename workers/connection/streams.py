@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
-from deployments.open.rules import PIECE_BYTES
+from deployments.access.open.rules import PIECE_BYTES
 
 
 class Streams(NamedTuple):

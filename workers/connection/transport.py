@@ -15,7 +15,7 @@ from collections import deque
 from typing import Any, Protocol
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.open.rules import PIECE_BYTES
+from deployments.access.open.rules import PIECE_BYTES
 from deployments.outside import Unopened
 
 

@@ -16,19 +16,19 @@ from enum import StrEnum
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Protocol
 
-from deployments.allocation.rules.names import Layout
-from deployments.ensemble.workload.hooks import Hook
-from deployments.ensemble.workload.networks import Network
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from deployments.lifecycle.allocation.rules.names import Layout
 from deployments.outside import Command, Terminal
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
-from deployments.secret.rules.masking import Covers
+from deployments.spec.ensemble.workload.hooks import Hook
+from deployments.spec.ensemble.workload.networks import Network
+from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from workers.executors.order import ExecutionRequest, Unnamed
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
-    from deployments.subnet.rules.wire import Plan, Report
+    from deployments.access.subnet.rules.wire import Plan, Report
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
 HEALTHCHECK = f"{LABEL}.healthcheck"

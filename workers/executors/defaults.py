@@ -6,19 +6,19 @@ import socket
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from deployments.allocation.rules.names import Layout
-from deployments.ensemble.workload.hooks import Hook
-from deployments.logs.query import LogQuery
-from deployments.logs.text import plain
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import plain
+from deployments.lifecycle.allocation.rules.names import Layout
 from deployments.outside import Command
-from deployments.secret.rules.masking import Covers
+from deployments.spec.ensemble.workload.hooks import Hook
+from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Membership
 from workers.executors.order import ExecutionRequest, Unnamed
 
 if TYPE_CHECKING:
-    from deployments.subnet.rules.wire import Report
+    from deployments.access.subnet.rules.wire import Report
 
 
 class Defaults(Executor):

@@ -14,10 +14,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from deployments.ensemble.model import AllocationType
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
 from workers.executors.order import ExecutionRequest

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from deployments.allocation.rules.names import Naming
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.networks import Attachment
-from deployments.formats.entries import Entry
-from deployments.image.rules import Ran
+from deployments.lifecycle.allocation.rules.names import Naming
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
-from deployments.secret.rules.masking import Covers
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.networks import Attachment
+from deployments.spec.formats.entries import Entry
+from deployments.storage.image.rules import Ran
+from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic

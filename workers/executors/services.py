@@ -9,7 +9,7 @@ from dataclasses import asdict
 
 from django.utils import timezone
 
-from deployments.allocation.rules.usage import cpu_percent
+from deployments.lifecycle.allocation.rules.usage import cpu_percent
 from node.machine.services.hardware import external_containers_record, node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import changed

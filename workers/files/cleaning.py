@@ -7,7 +7,7 @@ import time
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.services import files_in_use, files_kept
+from deployments.storage.files.services import files_in_use, files_kept
 from node.selectors import local_node
 from workers.files.store import Store, stores
 from workers.image.cleaning import bytes_lacking

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.files.services import ignored_by_build
-from deployments.formats.entries import LINK, Entry, text_of, with_links
-from deployments.formats.ignore import Ignored
+from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.spec.formats.entries import LINK, Entry, text_of, with_links
+from deployments.spec.formats.ignore import Ignored
+from deployments.storage.files.services import ignored_by_build
 from workers.executors.order import Inside
 from workers.files.store import Store
 from workers.files.trees import archive

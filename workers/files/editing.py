@@ -9,9 +9,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from deployments.formats.bundle import digest_of, pieces
-from deployments.formats.entries import FILE, Entry, nanoseconds_of, text_of
 from deployments.outside import Command, Terminal
+from deployments.spec.formats.bundle import digest_of, pieces
+from deployments.spec.formats.entries import FILE, Entry, nanoseconds_of, text_of
 from workers.browse.source import in_folder
 from workers.executors.base import Cause, ExecutorError
 from workers.files.seeds import User

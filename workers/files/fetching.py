@@ -20,10 +20,10 @@ from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.volumes import folders_needed
-from deployments.formats.bundle import batches, sized_chunks
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.models import Allocation
+from deployments.spec.ensemble.members.volumes import folders_needed
+from deployments.spec.formats.bundle import batches, sized_chunks
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from node.workers.locks import locked_if_free
 from node.workers.rules import on_worker_node
 from node.workers.stopping import pause

@@ -21,9 +21,8 @@ import httpcore
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.services import ignored_by_build
-from deployments.formats.bundle import Bundle, pieces
-from deployments.formats.entries import (
+from deployments.spec.formats.bundle import Bundle, pieces
+from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
@@ -34,7 +33,8 @@ from deployments.formats.entries import (
     is_target,
     text_of,
 )
-from deployments.formats.repository import Repository
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.services import ignored_by_build
 from node.machine.rules.quantities import show_bytes
 from workers.files.store import Store
 from workers.files.web import header, may_carry_login, opened

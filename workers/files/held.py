@@ -20,11 +20,11 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.kept import containers_kept, held
-from deployments.files.services import results_left, results_note
-from deployments.formats.archives import END, Broken, Sieve, called, opened
-from deployments.formats.results import HELD
+from deployments.lifecycle.allocation.services.kept import containers_kept, held
 from deployments.models import Allocation
+from deployments.spec.formats.archives import END, Broken, Sieve, called, opened
+from deployments.spec.formats.results import HELD
+from deployments.storage.files.services import results_left, results_note
 from node.models import Node
 from workers.browse.kept import facts_of
 from workers.browse.tree import CHUNK_BYTES

@@ -15,7 +15,17 @@ from itertools import accumulate, count
 from pathlib import Path
 from typing import Final
 
-from deployments.formats.entries import FILE, FOLDER, LINK, NAME_MAX, ROOT, Entry, Unfit, shown, side_by_side
+from deployments.spec.formats.entries import (
+    FILE,
+    FOLDER,
+    LINK,
+    NAME_MAX,
+    ROOT,
+    Entry,
+    Unfit,
+    shown,
+    side_by_side,
+)
 from workers.files.editing import Editing
 from workers.files.seeds import User, seed_note, seeds_of
 from workers.files.store import Store

@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.states import Desired
 from deployments.services.timeline import node_notice
-from deployments.volume.services import is_named
+from deployments.storage.volume.services import is_named
 from workers.executors.base import Cause, ExecutorError
 from workers.files.merging import merge
 from workers.files.seeds import User, seed_note, seeds_of

@@ -21,8 +21,8 @@ from typing import Final, Self
 
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.services import results_note
-from deployments.formats.archives import (
+from deployments.models import Allocation
+from deployments.spec.formats.archives import (
     BUFFER_BYTES,
     END,
     Broken,
@@ -33,8 +33,8 @@ from deployments.formats.archives import (
     part,
     stored,
 )
-from deployments.formats.results import Left, lost, still_held
-from deployments.models import Allocation
+from deployments.spec.formats.results import Left, lost, still_held
+from deployments.storage.files.services import results_note
 from node.machine.rules.quantities import show_bytes
 from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, Executor, ExecutorError, State, Streams

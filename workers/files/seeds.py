@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from pathlib import Path
 
-from deployments.formats.entries import Entry, is_digest
+from deployments.spec.formats.entries import Entry, is_digest
 from workers.files.store import Store, written
 from workers.volume.folders import seed_of
 

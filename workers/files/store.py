@@ -27,8 +27,8 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
+from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
 from node.volume.people import keeper_parts
 from node.workers.stopping import leave_if_stopping
 from workers.volume.folders import owner_folder

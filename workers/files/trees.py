@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from deployments.formats.archives import dated, gathered
-from deployments.formats.entries import (
+from deployments.spec.formats.archives import dated, gathered
+from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.conf import settings
 
-from deployments.firewall.selectors import egress_of
+from deployments.access.firewall.selectors import egress_of
 from deployments.models import Deployment
 from node.selectors import local_node
 from workers.executors.base import Networking

@@ -15,7 +15,7 @@ from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from deployments.firewall.selectors import running_on
+from deployments.access.firewall.selectors import running_on
 from node.firewall.rules.egress import Proof
 from node.firewall.rules.standing import Standing, State
 from node.firewall.selectors import standing_of

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules import health
-from deployments.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
-from deployments.ensemble.model import HealthcheckSpec
+from deployments.lifecycle.allocation.rules import health
+from deployments.spec.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
+from deployments.spec.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError, Streams
 from workers.executors.commands import TookTooLong
 from workers.health.connection import NotAnAllocation, Wire, connected

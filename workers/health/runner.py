@@ -20,13 +20,13 @@ from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules import health
-from deployments.allocation.services.health import Checked, checked_on, health_note, specs_of
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.model import HealthcheckSpec
+from deployments.lifecycle.allocation.rules import health
+from deployments.lifecycle.allocation.services.health import Checked, checked_on, health_note, specs_of
 from deployments.rules.states import HealthState
-from deployments.secret.rules.masking import Covers
-from deployments.secret.services import covers_on
+from deployments.spec.ensemble.model import HealthcheckSpec
+from deployments.storage.secret.rules.masking import Covers
+from deployments.storage.secret.services import covers_on
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.executors.docker.hooks.pausing import paused_since
 from workers.health.checks import Answer, Asked, ask

@@ -16,12 +16,12 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.model import AllocationType
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import RegistryLogin
-from deployments.image.kept import images_kept_on, images_running, images_scheduled_on
-from deployments.image.selectors import images_awaited_on, images_used_on
-from deployments.secret.services import login_of
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import RegistryLogin
+from deployments.storage.image.kept import images_kept_on, images_running, images_scheduled_on
+from deployments.storage.image.selectors import images_awaited_on, images_used_on
+from deployments.storage.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
 from node.image.services import (
     Found,

@@ -8,8 +8,8 @@ from functools import partial
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
-from deployments.image.services import demand_disk_room
 from deployments.models import VmImage
+from deployments.storage.image.services import demand_disk_room
 from node.models import Node
 from workers.files.downloads import downloaded
 from workers.files.store import Store

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import ExecutorError
 
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 
-from deployments.logs.text import NOTICE, NUMBERS_OF, Piece, lost, notice
+from deployments.access.logs.text import NOTICE, NUMBERS_OF, Piece, lost, notice
 from workers.executors.process.shim import times_of
 
 CHUNK_BYTES = 65_536

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, place_of_tail
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece, notice, skipped
+from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, place_of_tail
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece, notice, skipped
 from node.network.buckets import Bucket
 from workers.executors.base import Cause, ExecutorError
 

@@ -12,19 +12,19 @@ from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.instances import earlier_instances, log_holder
-from deployments.allocation.services.recovery import upcoming
-from deployments.ensemble.model import AllocationType
-from deployments.ensemble.secrets import secrets_of
-from deployments.logs.cursor import Cursor
-from deployments.logs.query import PREVIOUS, LogQuery
-from deployments.logs.text import Piece, notice, rendered
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import PREVIOUS, LogQuery
+from deployments.access.logs.text import Piece, notice, rendered
+from deployments.lifecycle.allocation.instances import earlier_instances, log_holder
+from deployments.lifecycle.allocation.services.recovery import upcoming
 from deployments.models import Allocation
 from deployments.outside import LogChunk
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
-from deployments.secret.rules.masking import shown
-from deployments.secret.services import covers_of
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.storage.secret.rules.masking import shown
+from deployments.storage.secret.services import covers_of
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.log import files
 from workers.log.reader import begin, read

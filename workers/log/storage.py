@@ -18,10 +18,10 @@ from django.conf import settings
 
 from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.query import LogQuery
-from deployments.logs.text import NOTICE, Piece, is_missing
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
-from deployments.secret.services import covers_of
+from deployments.storage.secret.services import covers_of
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.shim import Log, times_of

@@ -21,10 +21,10 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
-from deployments.bids.services import rounds, sampling
-from deployments.bids.services.predecessors import sites_with_predecessors
 from deployments.models import BidRequest
+from deployments.placement.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
+from deployments.placement.bids.services import rounds, sampling
+from deployments.placement.bids.services.predecessors import sites_with_predecessors
 from deployments.placement.services.choice import round_suffices
 from node.logger.rules.context import inheriting
 from node.models import Peer

@@ -15,9 +15,9 @@ from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.logs.cursor import unpack
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece, broken, notice
+from deployments.access.logs.cursor import unpack
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece, broken, notice
 from deployments.models import Allocation
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states

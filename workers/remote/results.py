@@ -22,15 +22,15 @@ from capabilities.paging import under
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.services import results_left, results_note
-from deployments.formats.archives import END, Broken, Sieve, stored
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
-from deployments.formats.results import Left, still_held
-from deployments.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery
 from deployments.models import DOCUMENTS, Allocation, Part
 from deployments.remote.services.routing import naming, site_of
 from deployments.rules import states
 from deployments.rules.paths import path_at
+from deployments.spec.formats.archives import END, Broken, Sieve, stored
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
+from deployments.spec.formats.results import Left, still_held
+from deployments.storage.files.services import results_left, results_note
 from node.machine.rules.quantities import show_bytes
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many

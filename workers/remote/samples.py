@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.samples import is_kept, samples_keep
+from deployments.lifecycle.allocation.services.samples import is_kept, samples_keep
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.rules.paths import path_at
 from node.models import Peer

@@ -24,8 +24,8 @@ from deployments.models import Allocation
 from deployments.outside import Command, Unopened
 from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site, site_of
 from deployments.rules.browsing import BROWSE_SINCE, COPYING
-from deployments.volume.remote.messages import FILES
-from deployments.volume.remote.selectors import only_listed
+from deployments.storage.volume.remote.messages import FILES
+from deployments.storage.volume.remote.selectors import only_listed
 from node.models import Peer, Volume
 from node.peers.rules.addresses import PIN_MARK
 from node.workers.stopping import cut_when_stopping

@@ -12,8 +12,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer
 from deployments.remote.services.routing import route_to_site
 from deployments.rules.states import TransferState
-from deployments.volume.remote import messages
-from deployments.volume.remote.services import volumes_compare
+from deployments.storage.volume.remote import messages
+from deployments.storage.volume.remote.services import volumes_compare
 from node.models import Peer, Volume
 from node.peers.services.sending import ask, of_peer
 from node.volume.services import volume_gone

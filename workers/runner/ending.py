@@ -10,12 +10,12 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.assignments import Ended, Ending
-from deployments.ensemble.workload.model import GRACE_MAX_S
+from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules.states import Desired
-from deployments.secret.services import covers_of
+from deployments.spec.ensemble.workload.model import GRACE_MAX_S
+from deployments.storage.secret.services import covers_of
 from node.machine.services.kept import REMOVE_UNWANTED
 from node.wake import NETWORK, node_queue, send
 from node.workers.rules import on_worker_node

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from django.utils import timezone
 
-from deployments.ensemble.workload.hooks import PRE_STOP_LEAST_S
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
-from deployments.secret.services import covers_of
 from deployments.services.timeline import node_notice
+from deployments.spec.ensemble.workload.hooks import PRE_STOP_LEAST_S
+from deployments.storage.secret.services import covers_of
 from node.allowance.services import allowed_to
 from workers.executors.base import Runtime
 from workers.runner.job import Job

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypedDict
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.assignments import Receipt, Report
+from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
 from deployments.models import Allocation
 from node.workers.stopping import leave_if_stopping
 

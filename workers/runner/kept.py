@@ -7,7 +7,7 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.allocation.services.kept import containers_kept
+from deployments.lifecycle.allocation.services.kept import containers_kept
 from deployments.models import Allocation
 from node.machine.services.kept import kept_forget
 from node.models import KeptContainer, Node

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.names import WITH_NAMES, changing, hands_over, layout_on
+from deployments.lifecycle.allocation.services.names import WITH_NAMES, changing, hands_over, layout_on
 from deployments.models import Allocation
 from node.selectors import local_ids
 from workers.executors.base import ExecutorError

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from deployments.allocation.rules.assignments import Prepared
-from deployments.allocation.rules.readiness import UNKNOWN
-from deployments.allocation.services.names import copies_of
-from deployments.ensemble.model import START_FIRST, UpdateSpec
+from deployments.lifecycle.allocation.rules.assignments import Prepared
+from deployments.lifecycle.allocation.rules.readiness import UNKNOWN
+from deployments.lifecycle.allocation.services.names import copies_of
 from deployments.models import Allocation
 from deployments.rules.versions import ONE_WRITER
+from deployments.spec.ensemble.model import START_FIRST, UpdateSpec
 from workers.executors.order import ExecutionRequest
 from workers.files.fetching import with_files
 from workers.image.cleaning import with_room

@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules import readiness
-from deployments.allocation.services.uptime import allocations_up, not_up, settling
+from deployments.lifecycle.allocation.rules import readiness
+from deployments.lifecycle.allocation.services.uptime import allocations_up, not_up, settling
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from workers.executors.base import ExecutorError, Networking, State

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.supplies import Holder, Holdings
-from deployments.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
 
 
 class Verb(StrEnum):

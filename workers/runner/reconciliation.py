@@ -15,15 +15,15 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.allocation.services.idle import idle_gpus
-from deployments.allocation.services.kept import containers_kept, kept_of
-from deployments.allocation.services.lifecycle import with_all
-from deployments.allocation.services.names import deployments_changing
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
+from deployments.lifecycle.allocation.services.idle import idle_gpus
+from deployments.lifecycle.allocation.services.kept import containers_kept, kept_of
+from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.names import deployments_changing
+from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.notice import notices_give
-from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop

@@ -8,17 +8,17 @@ from pathlib import Path
 
 from django.conf import settings
 
-from deployments.allocation.rules.names import chosen_beside, naming_of
-from deployments.ensemble.document import volume_document
-from deployments.ensemble.model import AllocationSpec
-from deployments.firewall.selectors import egress_of, environment_behind
-from deployments.image.kept import image_ran, image_to_run
+from deployments.access.firewall.selectors import egress_of, environment_behind
+from deployments.lifecycle.allocation.rules.names import chosen_beside, naming_of
+from deployments.lifecycle.rights.rules import LACKS, Rights
+from deployments.lifecycle.rights.services import rights_on
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
-from deployments.rights.rules import LACKS, Rights
-from deployments.rights.services import rights_on
 from deployments.rules.confinement import violations
 from deployments.services.timeline import node_notice
-from deployments.version.selectors import ensemble_in
+from deployments.spec.ensemble.document import volume_document
+from deployments.spec.ensemble.model import AllocationSpec
+from deployments.storage.image.kept import image_ran, image_to_run
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
 from node.firewall.declining import WITH_NETWORK

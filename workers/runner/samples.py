@@ -14,8 +14,8 @@ from typing import Any
 
 from django.utils import timezone
 
-from deployments.allocation.rules.usage import cpu_percent
-from deployments.allocation.services.samples import is_kept, samples_keep
+from deployments.lifecycle.allocation.rules.usage import cpu_percent
+from deployments.lifecycle.allocation.services.samples import is_kept, samples_keep
 from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.machine.rules.gpus import Gpu

@@ -13,15 +13,15 @@ from django.db import Error as DatabaseFault
 from django.utils import timezone
 
 from capabilities.rules.full_disk import disk_full
-from deployments.allocation.rules.assignments import Ending, Receipt, Report, Started
-from deployments.allocation.services.recovery import noted_as_running_before, upcoming
+from deployments.access.subnet.services import links_awaited
+from deployments.lifecycle.allocation.rules.assignments import Ending, Receipt, Report, Started
+from deployments.lifecycle.allocation.services.recovery import noted_as_running_before, upcoming
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
-from deployments.secret.services import covers_of
 from deployments.services.timeline import record
-from deployments.subnet.services import links_awaited
-from deployments.volume.services import writer_ending
-from deployments.volume.unnamed import VolumeBusy, note_unused
+from deployments.storage.secret.services import covers_of
+from deployments.storage.volume.services import writer_ending
+from deployments.storage.volume.unnamed import VolumeBusy, note_unused
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.executors.registry import executors
 from workers.files.fetching import with_files

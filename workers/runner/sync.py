@@ -16,12 +16,12 @@ from uuid import UUID
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.assignments import Assignment, Ended, Progress, Receipt
-from deployments.allocation.services.assignments import assignments_on
-from deployments.allocation.services.lifecycle import with_all
-from deployments.allocation.services.reports import reports_store
-from deployments.allocation.services.waking import SYNC, wake_nodes
 from deployments.engine.apply import CLEAN_UP
+from deployments.lifecycle.allocation.rules.assignments import Assignment, Ended, Progress, Receipt
+from deployments.lifecycle.allocation.services.assignments import assignments_on
+from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.reports import reports_store
+from deployments.lifecycle.allocation.services.waking import SYNC, wake_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.batches import together_or_apart

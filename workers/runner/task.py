@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from typing import Final
 
-from deployments.allocation.rules.assignments import Receipt, Report
+from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
 from deployments.tracing import following
 from node.logger.rules.context import bind
 from node.workers.stopping import Interrupted, leave_if_stopping

@@ -9,13 +9,13 @@ from functools import partial
 from django.conf import settings
 from django.utils import timezone
 
-from deployments.exec.services import exec_end, execs_forget, execs_lost
-from deployments.files.services import results_left
+from deployments.access.exec.services import exec_end, execs_forget, execs_lost
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from deployments.rules.browsing import COPYING
+from deployments.storage.files.services import results_left
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import volumes_set_aside

@@ -20,8 +20,8 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import same
-from deployments.nodes.services import loss
-from deployments.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services import loss
+from deployments.lifecycle.nodes.services.loss import node_beat
 from node.models import Node
 from node.selectors import host_node
 from node.wake import node_queue, wake

@@ -19,13 +19,13 @@ from capabilities.key.rules.did import key_of
 from capabilities.key.rules.keys import KeyFault
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.secrets import filled, secrets_of
 from deployments.models import Allocation, Job
 from deployments.remote.services.routing import naming
 from deployments.rules.paths import ensemble_path
-from deployments.secret.given import values_to_start
-from deployments.secret.rules.masking import NOTHING
-from deployments.secret.services import (
+from deployments.spec.ensemble.secrets import filled, secrets_of
+from deployments.storage.secret.given import values_to_start
+from deployments.storage.secret.rules.masking import NOTHING
+from deployments.storage.secret.services import (
     Values,
     opened_values,
     sealed_values,

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 
-from deployments.ensemble.model import KeySpec
+from deployments.spec.ensemble.model import KeySpec
 from workers.executors.order import Archive, Inside
 
 SSH = "ssh"

@@ -18,14 +18,14 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.services.bid_terms import hosts_of
-from deployments.ensemble.workload.networks import Network
-from deployments.firewall.selectors import egress_of
+from deployments.access.firewall.selectors import egress_of
+from deployments.access.subnet.rules.wire import Plan, Report, Way
+from deployments.access.subnet.services import reported
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import Router
+from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
-from deployments.subnet.rules.wire import Plan, Report, Way
-from deployments.subnet.services import reported
-from deployments.version.selectors import readable
+from deployments.spec.ensemble.workload.networks import Network
 from node.models import Node
 from node.selectors import local_ids
 from workers.executors.base import Executor, ExecutorError, Membership

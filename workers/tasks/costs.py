@@ -5,12 +5,12 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from deployments.cost.services.budgets import budgets_warn
-from deployments.cost.services.contracts import contracts_settle
-from deployments.cost.services.exchange import TELL, papers_tell, sites_to_tell
-from deployments.cost.services.meter import meters_check
-from deployments.cost.services.statements import statements_look
-from deployments.cost.services.volumes import volumes_meter
+from deployments.billing.cost.services.budgets import budgets_warn
+from deployments.billing.cost.services.contracts import contracts_settle
+from deployments.billing.cost.services.exchange import TELL, papers_tell, sites_to_tell
+from deployments.billing.cost.services.meter import meters_check
+from deployments.billing.cost.services.statements import statements_look
+from deployments.billing.cost.services.volumes import volumes_meter
 from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from celery import shared_task
 
-from deployments.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.lifecycle import with_all
 from deployments.models import Allocation
 from node.logger.rules.context import about
 from node.machine.services.hardware import record_facts, record_sample

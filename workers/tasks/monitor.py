@@ -14,14 +14,14 @@ from capabilities.retention import sweep
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import warn
+from deployments.access.subnet.clients.services import clients_review
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
-from deployments.nodes.services.loss import note_lost_nodes
-from deployments.notice.health import unhealthy_tell
-from deployments.notice.limits import quotas_tell, times_tell
-from deployments.notice.lines import line_tell, lines_due
+from deployments.lifecycle.nodes.services.loss import note_lost_nodes
+from deployments.lifecycle.notice.health import unhealthy_tell
+from deployments.lifecycle.notice.limits import quotas_tell, times_tell
+from deployments.lifecycle.notice.lines import line_tell, lines_due
 from deployments.remote.selectors import sites_with_lost_parts
-from deployments.subnet.clients.services import clients_review
 from node.actors.nonces import purge
 from node.alarm import services as alarms
 from node.machine.services import hardware, ledger

@@ -8,13 +8,13 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.array.feeding import array_feed
 from deployments.engine.freed_resources import freed_elsewhere, resources_freed
-from deployments.hook.applying import hook_apply, hooks_due
-from deployments.hook.calls import APPLY
+from deployments.lifecycle.array.feeding import array_feed
+from deployments.lifecycle.hook.applying import hook_apply, hooks_due
+from deployments.lifecycle.hook.calls import APPLY
+from deployments.lifecycle.schedule.clock import schedule_advance, schedules_sweep
 from deployments.models import Array, Hook
 from deployments.rules.states import ArrayState
-from deployments.schedule.clock import schedule_advance, schedules_sweep
 from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node

@@ -10,12 +10,12 @@ from django.utils import timezone
 from capabilities.key.rules.did import key_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.services import rounds
 from deployments.engine import due
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
+from deployments.placement.bids.services import rounds
+from deployments.placement.queue.services import queue
 from deployments.placement.services.edges import edges_measure
-from deployments.queue.services import queue
 from deployments.remote.messages import BidsMessage
 from deployments.remote.services import conversation, jobs, parts, received_requests, wanted
 from deployments.remote.services.grants import ensemble_grant

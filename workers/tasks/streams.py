@@ -6,7 +6,7 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.selectors import holder_of
+from deployments.lifecycle.allocation.selectors import holder_of
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
 from deployments.services.series import series_wake

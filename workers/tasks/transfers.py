@@ -6,11 +6,11 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.backup.services import SAVE
 from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
-from deployments.transfer.progress import transfers_due
-from deployments.transfer.services import COPY, FINISH
+from deployments.storage.backup.services import SAVE
+from deployments.storage.transfer.progress import transfers_due
+from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK
 from workers.backup.volumes.mirror import mirrors_trim
 from workers.backup.volumes.restoring import fetched_forget

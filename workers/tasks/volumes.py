@@ -9,8 +9,8 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
-from deployments.volume.remote.messages import LIST
-from deployments.volume.unnamed import unnamed_drop
+from deployments.storage.volume.remote.messages import LIST
+from deployments.storage.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import allowed_at, may_ask
 from node.volume.people import COMPARE, PEOPLE_SINCE

@@ -16,8 +16,8 @@ from deployments.models import Transfer
 from deployments.outside import Command, Unopened
 from deployments.rules.browsing import SEED
 from deployments.rules.states import TRANSFER_OPEN, TransferState
-from deployments.transfer import progress
-from deployments.transfer.services import transfer_end, transfer_set
+from deployments.storage.transfer import progress
+from deployments.storage.transfer.services import transfer_end, transfer_set
 from node.models import Volume
 from node.workers.stopping import leave_if_stopping
 from workers.backup.volumes.owners import as_noted

@@ -22,8 +22,8 @@ from typing import Any
 
 import psutil
 
-from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.rules.host_paths import means_engine
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
 from node.workers.stopping import leave_if_stopping, pause

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from deployments.ensemble.model import LIMIT
 from deployments.models import Allocation
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import disk_hint
 from deployments.rules.limits import ceiling
 from deployments.services.timeline import announce, record
+from deployments.spec.ensemble.model import LIMIT
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
 from node.models import Volume

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.workload.hooks import PreStartHook
-from deployments.ensemble.workload.model import Workload
 from deployments.models import Allocation
+from deployments.spec.ensemble.workload.hooks import PreStartHook
+from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 

@@ -23,7 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.volume.unnamed import VolumeBusy
+from deployments.storage.volume.unnamed import VolumeBusy
 from node.models import Node, Volume
 from node.volume.people import name_parts
 from node.volume.services import (

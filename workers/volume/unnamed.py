@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
-from deployments.volume.unnamed import unnamed_take
+from deployments.storage.volume.unnamed import unnamed_take
 from workers.executors.base import Cause, ExecutorError, NotRescued, Runtime
 from workers.executors.order import Mount
 from workers.volume.folders import mounts, named_folder

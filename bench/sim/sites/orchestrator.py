@@ -34,10 +34,10 @@ from deployments.engine.plan import (
     SwitchOver,
 )
 from deployments.engine.subjects import Instance, Move, Part, Predecessor, Update
-from deployments.ensemble.model import COMPLETED
 from deployments.remote.rules.leases import SILENT
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 from deployments.rules.versions import Wanted
+from deployments.spec.ensemble.model import COMPLETED
 
 DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
 

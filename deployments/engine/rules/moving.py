@@ -13,8 +13,8 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, BeginMove, CopyRest, CopyVolumes
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.retiring import may_move
-from deployments.ensemble.model import AllocationType
 from deployments.rules.states import TransferState
+from deployments.spec.ensemble.model import AllocationType
 
 
 def on_notice(facts: Facts, now: datetime) -> Iterator[Action]:

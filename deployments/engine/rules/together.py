@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
-from deployments.allocation.rules.recovery import group_may_restart, group_pauses
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Retire, Stop
 from deployments.engine.rules import wording
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
+from deployments.lifecycle.allocation.rules.recovery import group_may_restart, group_pauses
 from deployments.rules.failures import OF_THE_MACHINE
 from deployments.rules.states import AllocationStatus
 

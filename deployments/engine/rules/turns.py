@@ -10,9 +10,9 @@ from deployments.engine.facts import Facts
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase
 from deployments.engine.subjects import Instance
-from deployments.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState
+from deployments.spec.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 
 
 def due(facts: Facts, now: datetime) -> list[Instance]:

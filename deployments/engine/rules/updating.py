@@ -11,9 +11,9 @@ from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, W
 from deployments.engine.rules import placing, turns, wording
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance, Move, Update
-from deployments.ensemble.model import PAUSE
 from deployments.rules.reasons import Line, not_placed
 from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, TransferState, UpdateState
+from deployments.spec.ensemble.model import PAUSE
 from node.pages.rules.formats import span
 
 

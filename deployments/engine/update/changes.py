@@ -11,21 +11,21 @@ from datetime import datetime
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.access.open.publishing import publications_follow
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.plan import OnUpdate
 from deployments.engine.update import course
 from deployments.engine.update.moves import is_lost
 from deployments.engine.wishes import deployment_start, refuse_job
-from deployments.ensemble.model import Ensemble
+from deployments.lifecycle.version.selectors import ensemble_in, has_run
 from deployments.models import Allocation, Deployment, Update, Version
-from deployments.open.publishing import publications_follow
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
 from deployments.services.timeline import announce, record
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.volume.places import places_of, shown
 from deployments.submit import deadline_seconds
-from deployments.version.selectors import ensemble_in, has_run
-from deployments.volume.places import places_of, shown
 from node.models import Node
 
 

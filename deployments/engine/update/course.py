@@ -11,18 +11,18 @@ from django.db.models import QuerySet
 
 from capabilities.rules.numbers import NUMBERS
 from deployments import models
-from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.rounds import round_end
+from deployments.access.open.publishing import publications_follow
 from deployments.engine import plan
 from deployments.engine.subjects import Update
 from deployments.engine.update import moves
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.lifecycle.version.services import version_want
 from deployments.models import Deployment, Version
-from deployments.open.publishing import publications_follow
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.rounds import round_end
 from deployments.rules.events import EventKind, News
 from deployments.rules.states import GOING_BACK, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record
-from deployments.version.selectors import ensemble_in, wanted_in
-from deployments.version.services import version_want
 
 # The line on the timeline for each state that an update reaches.
 NEWS = {

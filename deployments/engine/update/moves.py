@@ -15,13 +15,13 @@ from uuid import UUID
 from capabilities.rules.refusal import Refusal
 from deployments import models
 from deployments.engine.subjects import Machine, Move
-from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Transfer
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, GOING_BACK, Desired, TransferState, UpdateState
 from deployments.services.timeline import record
-from deployments.transfer.moving import demand_movable, volumes_on
-from deployments.transfer.services import (
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.transfer.moving import demand_movable, volumes_on
+from deployments.storage.transfer.services import (
     COPY_SINCE,
     backups_follow,
     source_delete,
@@ -29,8 +29,8 @@ from deployments.transfer.services import (
     transfer_finish,
     transfer_open,
 )
-from deployments.volume.places import shown
-from deployments.volume.removal import volume_delete
+from deployments.storage.volume.places import shown
+from deployments.storage.volume.removal import volume_delete
 from node.machine.rules.quantities import show_bytes
 from node.models import Node, Peer, Volume
 from node.peers.services.remote_nodes import peer_keys

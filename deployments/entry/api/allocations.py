@@ -19,13 +19,12 @@ from rest_framework.response import Response
 from capabilities.caller import address_of, identity_of
 from capabilities.paging import under
 from capabilities.rules.times import HINT
-from deployments.allocation.logs import answer
-from deployments.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.browse.services import Browsed
-from deployments.exec.services import EXEC
-from deployments.files.views import results_answer
-from deployments.logs import frames
-from deployments.logs.query import STREAMS
+from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
+from deployments.access.browse.services import Browsed
+from deployments.access.exec.services import EXEC
+from deployments.access.logs import frames
+from deployments.access.logs.query import STREAMS
+from deployments.lifecycle.allocation.logs import answer
 from deployments.models import (
     DOCUMENTS,
     Allocation,
@@ -41,6 +40,7 @@ from deployments.selectors import (
     with_id,
     with_version,
 )
+from deployments.storage.files.views import results_answer
 from node.machine.services.kept import kept_size
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import listed, page_of

@@ -10,9 +10,9 @@ from rest_framework.generics import get_object_or_404
 from rest_framework.request import Request
 
 from capabilities.caller import address_of, identity_of
-from deployments.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.browse.services import Browsed
-from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
+from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
+from deployments.access.browse.services import Browsed
+from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.models import Volume
 from node.pages.verbs import Members, Verb, Verbs
 

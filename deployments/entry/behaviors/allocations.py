@@ -14,14 +14,14 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import gate
-from deployments.allocation.rules.usage import refuse_too_many, step_for
-from deployments.allocation.selectors import current, histories, silent_places
 from deployments.engine.wishes import (
     allocation_restart_ask,
     allocation_stop_ask,
     allocations_restart_ask,
     deployment_start,
 )
+from deployments.lifecycle.allocation.rules.usage import refuse_too_many, step_for
+from deployments.lifecycle.allocation.selectors import current, histories, silent_places
 from deployments.messages import SILENT_SAYS
 from deployments.models import Allocation, Deployment
 from deployments.rules import states

@@ -7,13 +7,13 @@ from typing import Any
 from pydantic import Field
 
 from capabilities.people.services import team_get
-from deployments.consent.rules import Machines
 from deployments.engine.preview import launch_of
 from deployments.given import read_given
 from deployments.messages import CONSENT_SAYS, NewDeploymentRequest, PlannedAction
-from deployments.plan.services import plan
-from deployments.secret.services import demand_secrets
-from deployments.volume.told import volumes_told
+from deployments.placement.consent.rules import Machines
+from deployments.placement.plan.services import plan
+from deployments.storage.secret.services import demand_secrets
+from deployments.storage.volume.told import volumes_told
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.machine.services.hardware import usage_of

@@ -9,18 +9,18 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from capabilities.services import authorize
+from deployments.lifecycle.run.rules import RUN_OF
 from deployments.models import Deployment
 from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.rules.sharing import Level
-from deployments.run.rules import RUN_OF
 from deployments.selectors import (
     deployment_get,
     visible_to,
 )
 from deployments.services.series import kept_by_arrays, refuse_array_task
-from deployments.volume.leftovers import DELETE, leftover_delete, leftovers_of
-from deployments.volume.unnamed import going_with
+from deployments.storage.volume.leftovers import DELETE, leftover_delete, leftovers_of
+from deployments.storage.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 

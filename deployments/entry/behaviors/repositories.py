@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from deployments.files.messages import RepositoryRequest, RepositoryResponse
-from deployments.files.services import fetch
-from deployments.formats.repository import Repository
-from deployments.secret.services import with_git_login
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.messages import RepositoryRequest, RepositoryResponse
+from deployments.storage.files.services import fetch
+from deployments.storage.secret.services import with_git_login
 from node.actors.registry import Call, behavior
 
 

@@ -10,12 +10,15 @@ from capabilities.key.rules.did import key_of
 from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
+from deployments.access.sharing.teams import own_team
 from deployments.engine.wishes import allocation_restart_ask
-from deployments.ensemble.secrets import secrets_of
 from deployments.models import Allocation, Deployment, Part, Secret
 from deployments.rules import states
-from deployments.secret.given import values_renew, values_to_start
-from deployments.secret.messages import (
+from deployments.secret_users import User, kind_of, seen_by, users_of
+from deployments.selectors import lacks_on, visible_to
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.storage.secret.given import values_renew, values_to_start
+from deployments.storage.secret.messages import (
     AllocationSecretsRequest,
     AllocationSecretsResponse,
     SecretCheckRequest,
@@ -29,16 +32,13 @@ from deployments.secret.messages import (
     SecretSetResponse,
     SecretUser,
 )
-from deployments.secret.selectors import secrets_visible_to, usable_by
-from deployments.secret.services import (
+from deployments.storage.secret.selectors import secrets_visible_to, usable_by
+from deployments.storage.secret.services import (
     sealed_values,
     secret_set,
     secrets_given,
     secrets_missing,
 )
-from deployments.secret_users import User, kind_of, seen_by, users_of
-from deployments.selectors import lacks_on, visible_to
-from deployments.sharing.teams import own_team
 from node.actors.registry import Call, behavior
 
 RESTART = "/dms/node/allocation/restart"

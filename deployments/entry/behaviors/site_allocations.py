@@ -6,15 +6,15 @@ Each is a capability of its own. They also check that the caller orchestrates th
 from __future__ import annotations
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.behaviors import ExecResponse, exec_ticket
+from deployments.access.inbox.answers import check_known, health_of, log_part, usage_of
+from deployments.access.open.behaviors import OpenResponse, open_ticket
 from deployments.engine.wishes import (
     allocation_restart_ask,
     allocation_start_ask,
     allocation_stop_ask,
 )
-from deployments.exec.behaviors import ExecResponse, exec_ticket
-from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation
-from deployments.open.behaviors import OpenResponse, open_ticket
 from deployments.remote import allocation_messages as messages
 from deployments.remote.selectors import right_to_room
 from deployments.remote.services import bids, jobs

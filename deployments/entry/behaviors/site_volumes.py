@@ -6,12 +6,12 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.outside import Command
 from deployments.remote.allocation_messages import Done
 from deployments.rules.browsing import path_checked
-from deployments.transfer.incoming import incoming_keep, incoming_open
-from deployments.volume.messages import VolumeFilesResponse
-from deployments.volume.remote import messages
-from deployments.volume.remote.selectors import stored_for
-from deployments.volume.removal import volume_delete
-from deployments.volume.tickets import files_ticket
+from deployments.storage.transfer.incoming import incoming_keep, incoming_open
+from deployments.storage.volume.messages import VolumeFilesResponse
+from deployments.storage.volume.remote import messages
+from deployments.storage.volume.remote.selectors import stored_for
+from deployments.storage.volume.removal import volume_delete
+from deployments.storage.volume.tickets import files_ticket
 from node.actors.registry import Call, behavior
 from node.models import Node, Volume
 

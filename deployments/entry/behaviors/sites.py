@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.sampling import Wave
-from deployments.bids.services.sampling import request_key
 from deployments.engine import provider
 from deployments.models import Deployment
+from deployments.placement.bids.rules.sampling import Wave
+from deployments.placement.bids.services.sampling import request_key
 from deployments.remote import messages
 from deployments.remote.services import jobs
 from deployments.remote.services.grants import ensemble_grant

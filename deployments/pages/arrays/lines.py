@@ -7,7 +7,7 @@ from typing import Final
 
 from django.db.models import Case, CharField, Count, Q, QuerySet, Value, When
 
-from deployments.array.rules.words import progress
+from deployments.lifecycle.array.rules.words import progress
 from deployments.models import Array
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import ArrayState, Status

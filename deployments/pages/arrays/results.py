@@ -16,17 +16,17 @@ from django.utils.text import slugify
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.logs import DOWNLOADS, LOGS, Followed
-from deployments.array.selectors import array_get
-from deployments.ensemble.document import ensemble_of
-from deployments.exec.services import EXEC
-from deployments.files.services import results_source
-from deployments.formats.archives import BUFFER_BYTES, END, Sieve, filled, gathered, stored
-from deployments.logs.query import LogQuery
+from deployments.access.exec.services import EXEC
+from deployments.access.logs.query import LogQuery
+from deployments.access.sharing.checks import CheckedStream, capability_refused
+from deployments.lifecycle.allocation.logs import DOWNLOADS, LOGS, Followed
+from deployments.lifecycle.array.selectors import array_get
 from deployments.models import Allocation, Array
 from deployments.outside import OUTSIDE
 from deployments.rules.states import TaskState
-from deployments.sharing.checks import CheckedStream, capability_refused
+from deployments.spec.ensemble.document import ensemble_of
+from deployments.spec.formats.archives import BUFFER_BYTES, END, Sieve, filled, gathered, stored
+from deployments.storage.files.services import results_source
 
 ENDED: Final = (TaskState.DONE, TaskState.FAILED)
 BATCH: Final = 200

@@ -15,15 +15,15 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.logs import LOGS
-from deployments.array.selectors import arrays_visible_to, lacks_on
-from deployments.array.services import array_watched
-from deployments.ensemble.document import ensemble_of
-from deployments.exec.services import EXEC
+from deployments.access.exec.services import EXEC
+from deployments.lifecycle.allocation.logs import LOGS
+from deployments.lifecycle.array.selectors import arrays_visible_to, lacks_on
+from deployments.lifecycle.array.services import array_watched
 from deployments.models import Array
 from deployments.pages.arrays.lines import array_lines
 from deployments.pages.arrays.results import archive_answer
 from deployments.pages.arrays.tasks import task_page
+from deployments.spec.ensemble.document import ensemble_of
 from node.actors.invocation import may
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import demand, invoke, refusals_told

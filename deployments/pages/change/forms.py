@@ -8,9 +8,9 @@ from typing import Any
 from django import forms
 from django.http import QueryDict
 
-from deployments.ensemble.limits import shell_words
-from deployments.ensemble.parse import parse
 from deployments.pages.rules.settings import entries_of, settings_in, with_settings
+from deployments.spec.ensemble.limits import shell_words
+from deployments.spec.ensemble.parse import parse
 
 SERVICES = "service"
 _LOOK = {"class": "form-control", "autocomplete": "off", "spellcheck": "false"}

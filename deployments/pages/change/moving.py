@@ -10,11 +10,11 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED
-from deployments.consent.views import accept_posted
 from deployments.engine.update.changes import running_on
 from deployments.pages.change.views import allowed
 from deployments.pages.tabs.head import Head
+from deployments.placement.consent.rules import CONSENT_NEEDED
+from deployments.placement.consent.views import accept_posted
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import invoke
 from node.selectors import nodes_visible_to, peers_visible_to

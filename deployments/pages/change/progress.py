@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from deployments.change.selectors import Entry, entries_of, listed
+from deployments.lifecycle.change.selectors import Entry, entries_of, listed
+from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Deployment, Update
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
-from deployments.version.selectors import wanted_in
 
 STEPS_SHOWN = 30
 FAILED = (UpdateState.UNDOING, UpdateState.UNDONE, UpdateState.HALTED)

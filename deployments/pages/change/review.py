@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from deployments.change.rules.difference import Difference, Fate, Item
-from deployments.change.selectors import Entry, entries_of, listed
-from deployments.ensemble.parse import parse
+from deployments.lifecycle.change.rules.difference import Difference, Fate, Item
+from deployments.lifecycle.change.selectors import Entry, entries_of, listed
 from deployments.models import Deployment
 from deployments.pages.rules.texts import merged
+from deployments.spec.ensemble.parse import parse
 
 _NUMBER = re.compile(r"-[0-9]+$")
 _ORDER = (Fate.CHANGES, Fate.COMES, Fate.GOES, Fate.STAYS)

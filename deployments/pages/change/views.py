@@ -14,10 +14,11 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.change import selectors
-from deployments.change.messages import NUMBER_MAX, ChangePlanResponse
-from deployments.change.selectors import UPDATE
-from deployments.consent.views import accept_posted
+from deployments.lifecycle.change import selectors
+from deployments.lifecycle.change.messages import NUMBER_MAX, ChangePlanResponse
+from deployments.lifecycle.change.selectors import UPDATE
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.services import next_number
 from deployments.models import Deployment, Version
 from deployments.pages.allowances import give_posted, lacking_in_text
 from deployments.pages.change.forms import ServiceForm, forms_for, forms_sent, written_into
@@ -25,9 +26,8 @@ from deployments.pages.change.review import Draft, gaps_in, lines_of, rebased
 from deployments.pages.editor import converted, problems_of
 from deployments.pages.rules.texts import text_difference
 from deployments.pages.tabs.head import Head
+from deployments.placement.consent.views import accept_posted
 from deployments.selectors import lacks_on, visible_to
-from deployments.version.selectors import ensemble_in
-from deployments.version.services import next_number
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import demand, invoke, refusals_told, response_of
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.core.cache import cache
 
 from capabilities.rules.refusal import Refusal
-from deployments.plan.services import bids_from
+from deployments.placement.plan.services import bids_from
 from node.models import Peer
 
 KEPT_S: Final = 30

@@ -14,8 +14,8 @@ from django.http import QueryDict
 
 from capabilities.rules.refusal import Refusal
 from deployments.pages.form import rules
-from deployments.template.library import FIRST, OWN, templates
-from deployments.template.rules import FOLDER, Kind, Template, fill, read
+from deployments.spec.template.library import FIRST, OWN, templates
+from deployments.spec.template.rules import FOLDER, Kind, Template, fill, read
 
 PREFIX = "field-"
 FORM, TEXT = "form", "text"

@@ -8,9 +8,9 @@ from functools import cached_property
 from typing import Final, Self
 
 from capabilities.rules.refusal import Refusal
-from deployments.array.messages import RETRIES_MAX
-from deployments.array.rules.tasks import Tasks, demand_tasks
-from deployments.ensemble.model import Ensemble
+from deployments.lifecycle.array.messages import RETRIES_MAX
+from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
+from deployments.spec.ensemble.model import Ensemble
 from node.pages.rules.formats import count
 
 ARRAY_NEW: Final = "/dms/node/deployment/array/new"

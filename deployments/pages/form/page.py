@@ -12,10 +12,8 @@ from django.utils import timezone
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble import parse
-from deployments.ensemble.keywords import keywords
-from deployments.ensemble.model import Timing
-from deployments.ensemble.parse import has_schedule
+from deployments.access.sharing.teams import own_teams
+from deployments.lifecycle.schedule.rules import CHOICES, in_zone, recurrence_of
 from deployments.pages.editor import converted
 from deployments.pages.examples import examples
 from deployments.pages.form import rules
@@ -24,12 +22,14 @@ from deployments.pages.form.draft import FORM, Draft, offered
 from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.places import SizeOffer
 from deployments.pages.form.summary import Options, Planner
-from deployments.schedule.rules import CHOICES, in_zone, recurrence_of
-from deployments.secret.selectors import usable_by
-from deployments.sharing.teams import own_teams
-from deployments.template.library import FIRST
-from deployments.template.rules import MORE, Field, Kind, Template
-from deployments.volume.told import names_there
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.keywords import keywords
+from deployments.spec.ensemble.model import Timing
+from deployments.spec.ensemble.parse import has_schedule
+from deployments.spec.template.library import FIRST
+from deployments.spec.template.rules import MORE, Field, Kind, Template
+from deployments.storage.secret.selectors import usable_by
+from deployments.storage.volume.told import names_there
 from node.actors.invocation import may
 from node.models import Peer
 from node.selectors import own_site_name

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from deployments.bids.rules.request import Requested, needed_by_node
-from deployments.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.pages.form.rules import Fit, Size
+from deployments.placement.bids.rules.request import Requested, needed_by_node
+from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
+from deployments.placement.plan.services import Plan
 from deployments.placement.services.choice import Priced, price_offered
-from deployments.plan.services import Plan
 from deployments.rules.reasons import PASSING, Line, sentence
 from node.capability.rules.money import Money, Total
 from node.capability.services import rates_of

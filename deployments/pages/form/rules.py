@@ -10,7 +10,7 @@ from enum import Enum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.template.rules import RESOURCES, Field, Kind, Template
+from deployments.spec.template.rules import RESOURCES, Field, Kind, Template
 from node.pages.rules.formats import count
 
 CUSTOM: Final = "own"

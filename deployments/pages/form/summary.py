@@ -9,11 +9,6 @@ from dataclasses import dataclass, field, replace
 from capabilities.models import Identity, Team
 from capabilities.people.services import team_get
 from capabilities.rules.refusal import Refusal
-from deployments.bids.services.bidding import demand_of
-from deployments.consent.rules import Machines
-from deployments.consent.selectors import allowed_sites_for
-from deployments.ensemble import Problem, parse
-from deployments.ensemble.secrets import names_in
 from deployments.given import read_given
 from deployments.pages.editor import converted, translated
 from deployments.pages.form import rules
@@ -29,10 +24,15 @@ from deployments.pages.form.places import (
     size_offer,
 )
 from deployments.pages.form.rules import Fit
-from deployments.plan.services import Plan, plan
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.consent.rules import Machines
+from deployments.placement.consent.selectors import allowed_sites_for
+from deployments.placement.plan.services import Plan, plan
 from deployments.rules.reasons import sentence
-from deployments.secret.selectors import usable_by
-from deployments.volume.told import Told, volumes_told
+from deployments.spec.ensemble import Problem, parse
+from deployments.spec.ensemble.secrets import names_in
+from deployments.storage.secret.selectors import usable_by
+from deployments.storage.volume.told import Told, volumes_told
 from node.machine.rules.resources import sum_of
 from node.machine.services.hardware import usage_of
 from node.models import Peer

@@ -14,12 +14,7 @@ from django.views.decorators.http import require_POST
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.consent.rules import CONSENT_NEEDED, Machines
-from deployments.consent.selectors import allowed_sites_for
-from deployments.consent.views import accept_posted
-from deployments.ensemble import Parsed, Problem, parse
-from deployments.ensemble.parse import has_schedule
-from deployments.ensemble.secrets import names_in
+from deployments.lifecycle.schedule.rules import same_times
 from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
 from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
@@ -27,13 +22,18 @@ from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, po
 from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
 from deployments.pages.form.summary import Options
+from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
+from deployments.placement.consent.selectors import allowed_sites_for
+from deployments.placement.consent.views import accept_posted
 from deployments.rules import states
-from deployments.schedule.rules import same_times
-from deployments.secret.selectors import usable_by
-from deployments.secret.services import secrets_missing
 from deployments.selectors import visible_to
-from deployments.template.rules import FOLDER
-from deployments.translate.allowed import with_one_command
+from deployments.spec.ensemble import Parsed, Problem, parse
+from deployments.spec.ensemble.parse import has_schedule
+from deployments.spec.ensemble.secrets import names_in
+from deployments.spec.template.rules import FOLDER
+from deployments.spec.translate.allowed import with_one_command
+from deployments.storage.secret.selectors import usable_by
+from deployments.storage.secret.services import secrets_missing
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
 from node.pages.requests import invoke

@@ -9,9 +9,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from deployments.ensemble.copies import services_of
-from deployments.ensemble.parse import parse
-from deployments.ensemble.text.editing import Path, data_of, json_of, top_of, with_values
+from deployments.spec.ensemble.copies import services_of
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.text.editing import Path, data_of, json_of, top_of, with_values
 from node.machine.rules.quantities import show_bytes
 
 SERVICES_MAX: Final = 50

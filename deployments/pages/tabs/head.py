@@ -13,19 +13,19 @@ from django.urls import reverse
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.services import is_root
-from deployments.array.selectors import arrays_visible_to
+from deployments.access.open.selectors import Publication, publications_of
+from deployments.access.open.visits import address_of
+from deployments.access.sharing.selectors import Party, colleagues, parties
+from deployments.access.sharing.teams import own_teams
+from deployments.lifecycle.array.selectors import arrays_visible_to
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import OF_ARRAY, Allocation, Array, Deployment, Schedule, WebAddress
-from deployments.open.selectors import Publication, publications_of
-from deployments.open.visits import address_of
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.rules.remedies import CHANGE, LOG, START, remedy_for
 from deployments.pages.tabs.addresses import INFO, addresses_of, lasting_address
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import lacks_on, levels_of
-from deployments.sharing.selectors import Party, colleagues, parties
-from deployments.sharing.teams import own_teams
-from deployments.version.selectors import readable
 from node.actors import invocation
 from node.pages.rules.states import ACTIONS
 from node.periodic.hours import Hours

@@ -9,7 +9,7 @@ from django.shortcuts import redirect
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods
 
-from deployments.hook.selectors import HOOK
+from deployments.lifecycle.hook.selectors import HOOK
 from deployments.pages.tabs.views import head_of, show_settings
 from node.pages.requests import invoke, refusals_told
 

@@ -13,13 +13,13 @@ from django.urls import reverse
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
+from deployments.access.subnet.clients.behaviors import entries_of
+from deployments.access.subnet.clients.rules import CLIENT, NO_KEY
+from deployments.access.subnet.clients.selectors import clients_shown
+from deployments.access.subnet.clients.services import network_refused
+from deployments.access.subnet.overview import overview_of
 from deployments.pages.tabs.views import head_of, show_tab
 from deployments.selectors import visible_to
-from deployments.subnet.clients.behaviors import entries_of
-from deployments.subnet.clients.rules import CLIENT, NO_KEY
-from deployments.subnet.clients.selectors import clients_shown
-from deployments.subnet.clients.services import network_refused
-from deployments.subnet.overview import overview_of
 from node.pages.requests import invoke, refusals_told
 
 NAMES_SHOWN: Final = 500

@@ -11,17 +11,17 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.selectors import CURRENT_TURNS
-from deployments.ensemble.copies import services_of
-from deployments.ensemble.model import AllocationSpec, ResourceSpec, VolumeSpec
-from deployments.ensemble.workload.model import Workload
+from deployments.lifecycle.allocation.selectors import CURRENT_TURNS
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
 from deployments.pages.rules.load import WINDOW_S, Load, Reading, load_of
-from deployments.price.services import prices_of
+from deployments.placement.price.services import prices_of
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.version.selectors import readable
+from deployments.spec.ensemble.copies import services_of
+from deployments.spec.ensemble.model import AllocationSpec, ResourceSpec, VolumeSpec
+from deployments.spec.ensemble.workload.model import Workload
 from node.capability.rules.money import Money
 from node.machine.rules.resources import Resources
 

@@ -14,24 +14,24 @@ from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import address_of, identity_of
-from deployments.allocation.requests import allocation_or_404
-from deployments.allocation.views import STATS, figures
-from deployments.browse.services import Browsed
-from deployments.browse.views import files_page
-from deployments.consent.views import banner_of
-from deployments.exec.services import EXEC
-from deployments.hook.behaviors import hook_info
-from deployments.hook.selectors import may_have_hook
+from deployments.access.browse.services import Browsed
+from deployments.access.browse.views import files_page
+from deployments.access.exec.services import EXEC
+from deployments.lifecycle.allocation.requests import allocation_or_404
+from deployments.lifecycle.allocation.views import STATS, figures
+from deployments.lifecycle.hook.behaviors import hook_info
+from deployments.lifecycle.hook.selectors import may_have_hook
+from deployments.lifecycle.notice.watching import look_note
+from deployments.lifecycle.version.selectors import readable
 from deployments.models import Deployment
-from deployments.notice.watching import look_note
 from deployments.pages.allowances import lacking_in, names_allowance
 from deployments.pages.tabs.addresses import INFO
 from deployments.pages.tabs.head import PATHS, Head
 from deployments.pages.tabs.overview import activity_of, cards_of, costs_of, followed_of
+from deployments.placement.consent.views import banner_of
 from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
 from deployments.services.succession import succession_of
-from deployments.version.selectors import readable
 from node.actors import invocation
 from node.machine.selectors import WINDOWS
 from node.pages.requests import demand

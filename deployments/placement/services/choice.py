@@ -16,15 +16,15 @@ from django.db.models.functions import RowNumber
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
-from deployments.bids.rules.request import needed_by_node, price_of
-from deployments.bids.rules.signed import Terms
-from deployments.bids.services.bid_terms import GPU_NODES, PORTS, in_units, port_units
-from deployments.bids.services.rounds import own_nodes
-from deployments.consent.rules import Offered
-from deployments.ensemble.copies import nodes_apart
-from deployments.ensemble.model import EdgeSpec, Ensemble
-from deployments.graph.selectors import providers_graph
-from deployments.matching import (
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import Bid, BidRequest, Part
+from deployments.placement.bids.rules.request import needed_by_node, price_of
+from deployments.placement.bids.rules.signed import Terms
+from deployments.placement.bids.services.bid_terms import GPU_NODES, PORTS, in_units, port_units
+from deployments.placement.bids.services.rounds import own_nodes
+from deployments.placement.consent.rules import Offered
+from deployments.placement.graph.selectors import providers_graph
+from deployments.placement.matching import (
     WEIGHTS,
     Link,
     Links,
@@ -37,11 +37,11 @@ from deployments.matching import (
     cost_of,
     place,
 )
-from deployments.matching import explain as explained
-from deployments.models import Bid, BidRequest, Part
+from deployments.placement.matching import explain as explained
 from deployments.rules.reasons import Line, line
 from deployments.rules.states import Desired
-from deployments.version.selectors import ensemble_in
+from deployments.spec.ensemble.copies import nodes_apart
+from deployments.spec.ensemble.model import EdgeSpec, Ensemble
 from node.capability.rules.comparator import Compared, Job, compare
 from node.capability.rules.location import COORDINATES_KM, Coordinates
 from node.capability.rules.money import Money, money_or_none

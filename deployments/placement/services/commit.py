@@ -13,23 +13,23 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.rules.request import named_ports, needed, needed_by_node
-from deployments.bids.rules.signed import Terms
-from deployments.bids.services.predecessors import NO_CHANGE, Change, claimant_of
-from deployments.cost.rules.tariff import Tariff, rates_in, tariff_of
-from deployments.ensemble import levels
-from deployments.ensemble.document import allocation_document
-from deployments.ensemble.manifest import allocation_id
-from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
+from deployments.billing.cost.rules.tariff import Tariff, rates_in, tariff_of
+from deployments.lifecycle.rights.rules import Rights
+from deployments.lifecycle.rights.services import rights_placed
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
 from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment
+from deployments.placement.bids.rules.request import named_ports, needed, needed_by_node
+from deployments.placement.bids.rules.signed import Terms
+from deployments.placement.bids.services.predecessors import NO_CHANGE, Change, claimant_of
 from deployments.placement.services.neighbours import Neighbours, Placed
-from deployments.rights.rules import Rights
-from deployments.rights.services import rights_placed
 from deployments.rules import states
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at
-from deployments.version.selectors import ensemble_in, wanted_in
+from deployments.spec.ensemble import levels
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.manifest import allocation_id
+from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from node.machine.services.ledger import Granted, LedgerItem, commit, lock_all
 from node.models import Node
 

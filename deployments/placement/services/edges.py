@@ -15,9 +15,9 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.model import Ensemble
-from deployments.matching import Links
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import BidRequest
+from deployments.placement.matching import Links
 from deployments.placement.services.choice import (
     Priced,
     cheapest_first,
@@ -27,7 +27,7 @@ from deployments.placement.services.choice import (
     priced_of,
 )
 from deployments.rules.states import Desired
-from deployments.version.selectors import ensemble_in
+from deployments.spec.ensemble.model import Ensemble
 from node.logger.rules.context import inheriting
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable

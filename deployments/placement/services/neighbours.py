@@ -8,13 +8,13 @@ from functools import cached_property
 from typing import Final
 from uuid import UUID
 
-from deployments.bids.rules.request import needed
-from deployments.bids.services.predecessors import Change
-from deployments.ensemble.model import START_FIRST, AllocationSpec, Ensemble, PortSpec
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
+from deployments.placement.bids.rules.request import needed
+from deployments.placement.bids.services.predecessors import Change
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.rules.versions import Wanted
-from deployments.version.selectors import ensemble_in
+from deployments.spec.ensemble.model import START_FIRST, AllocationSpec, Ensemble, PortSpec
 from node.machine.rules.lending import lenders_foreseen
 from node.machine.services.ledger import LedgerItem
 from node.models import Volume

@@ -8,20 +8,20 @@ from datetime import datetime
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.bids.rules.request import Requested
-from deployments.bids.services.bidding import offers
-from deployments.bids.services.locks import bid_unlock
-from deployments.bids.services.predecessors import claimant_of
-from deployments.bids.services.preferences import PAUSED, is_paused_for
-from deployments.ensemble.model import Ensemble
-from deployments.ensemble.parts import part_of
+from deployments.lifecycle.version.selectors import ensembles_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment
-from deployments.queue.services.queue import ahead_of
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.bidding import offers
+from deployments.placement.bids.services.locks import bid_unlock
+from deployments.placement.bids.services.predecessors import claimant_of
+from deployments.placement.bids.services.preferences import PAUSED, is_paused_for
+from deployments.placement.queue.services.queue import ahead_of
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import sentence
 from deployments.services.confinement import refuse_forbidden
-from deployments.version.selectors import ensembles_of
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parts import part_of
 from node.firewall.declining import firewall_reasons
 from node.models import Node
 from node.pages.live import changed

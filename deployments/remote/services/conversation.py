@@ -15,7 +15,7 @@ from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import allocations_write_off
+from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.messages import CommitResponse, JobState, understood, unusable
 from deployments.remote.rules.parts import FORBIDDEN, state_when_confirmed
@@ -28,7 +28,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.paths import ALLOCATE, COMMIT, PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
-from deployments.volume.remote.selectors import MISSING
+from deployments.storage.volume.remote.selectors import MISSING
 from node.peers.exclusions import CODE as PEER_ENDED
 from node.volume.people import COMPARE
 from node.wake import NETWORK, wake

@@ -10,8 +10,8 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import site_context
-from deployments.bids.services.bid_terms import hosts_of
 from deployments.models import Allocation, Deployment, Job
+from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.remote.messages import CommitResponse, GivenPort
 from deployments.rules import states
 from deployments.selectors import allocation_of

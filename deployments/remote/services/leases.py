@@ -7,12 +7,12 @@ import time
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Part
 from deployments.remote.rules.leases import Lease, Leased
 from deployments.remote.services.parts import instances_of
 from deployments.rules import states
 from deployments.rules.states import Desired
-from deployments.version.selectors import wanted_in
 
 
 def lease_of(part: Part) -> Lease:

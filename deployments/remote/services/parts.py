@@ -13,16 +13,16 @@ from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.kept import ASKED
-from deployments.bids.services.bid_terms import hosts_of
-from deployments.bids.services.rounds import changes_parts
-from deployments.ensemble.parts import addresses_of
-from deployments.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
+from deployments.lifecycle.allocation.services.kept import ASKED
 from deployments.models import Allocation, Bid, Deployment, Part
+from deployments.placement.bids.services.bid_terms import hosts_of
+from deployments.placement.bids.services.rounds import changes_parts
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired, PartState
 from deployments.services.timeline import record
+from deployments.spec.ensemble.parts import addresses_of
+from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
 from node.models import Node, Peer
 from node.peers.selectors.names import site_name
 from node.wake import NETWORK, wake

@@ -8,9 +8,9 @@ from typing import Any
 
 from django.db import transaction
 
-from deployments.bids.services.rounds import round_answered
-from deployments.bids.services.sampling import unentitled
 from deployments.models import BidRequest, Deployment, Part
+from deployments.placement.bids.services.rounds import round_answered
+from deployments.placement.bids.services.sampling import unentitled
 from deployments.remote.messages import JobState
 from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.parts import part_wake

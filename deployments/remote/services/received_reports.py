@@ -12,12 +12,13 @@ from typing import Any
 
 from django.db.models import Q, QuerySet
 
-from deployments.allocation.services.lifecycle import allocations_write_off
-from deployments.allocation.services.recovery import group_goes_on
-from deployments.cost.services.mirror import spans_infer, spans_take
-from deployments.ensemble.graph import far_dependencies
+from deployments.access.subnet.orchestrator import reports_take
+from deployments.billing.cost.services.mirror import spans_infer, spans_take
+from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
+from deployments.lifecycle.allocation.services.recovery import group_goes_on
+from deployments.lifecycle.nodes.services.loss import note_node_back, note_node_lost
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment, Part
-from deployments.nodes.services.loss import note_node_back, note_node_lost
 from deployments.placement.services.commit import ports_given
 from deployments.remote.messages import JobState
 from deployments.remote.rules.believing import JobReport, Known, believed
@@ -31,9 +32,8 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.failures import CRASHES, Cause, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
-from deployments.subnet.orchestrator import reports_take
-from deployments.version.selectors import ensemble_in
-from deployments.volume.remote.services import volumes_mounted_there
+from deployments.spec.ensemble.graph import far_dependencies
+from deployments.storage.volume.remote.services import volumes_mounted_there
 from node.models import Node
 from node.peers.selectors.names import site_name
 from node.volume.people import COMPARE

@@ -12,12 +12,16 @@ from django.db.models.functions import Cast, Length
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.rules.request import Requested
-from deployments.bids.services.locks import bid_unlock, lock_s
-from deployments.bids.services.predecessors import beside_own, verified_outdated, verified_predecessors
-from deployments.bids.services.rounds import own_answers, own_nodes
 from deployments.models import Bid, BidRequest
-from deployments.queue.services.queue import ahead_of
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.locks import bid_unlock, lock_s
+from deployments.placement.bids.services.predecessors import (
+    beside_own,
+    verified_outdated,
+    verified_predecessors,
+)
+from deployments.placement.bids.services.rounds import own_answers, own_nodes
+from deployments.placement.queue.services.queue import ahead_of
 from deployments.rules.demand import Demand
 from node.pages.live import changed
 from node.selectors import host_node

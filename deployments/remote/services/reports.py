@@ -13,15 +13,15 @@ from django.db.models.functions import Greatest
 
 from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.services.bid_terms import hosts_of
-from deployments.cost.services.meter import spans_told
+from deployments.access.subnet.provider import reports_of
+from deployments.billing.cost.services.meter import spans_told
 from deployments.models import Allocation, Deployment, Job
+from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
 from deployments.remote.services.jobs import job_end, reported
 from deployments.rules import states
 from deployments.rules.states import Desired
-from deployments.subnet.provider import reports_of
 
 Status = Allocation.Status
 

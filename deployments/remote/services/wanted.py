@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from capabilities.rules.version import reaches
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.model import Ensemble
-from deployments.ensemble.parts import for_release, part_of
+from deployments.access.subnet.orchestrator import plan_for
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import STOPPING, Allocation, Part
 from deployments.placement.services.commit import deadline_of
 from deployments.remote.messages import (
@@ -33,9 +32,10 @@ from deployments.remote.services.parts import environment_of, instances_of
 from deployments.remote.services.routing import naming
 from deployments.rules.paths import ALLOCATE, COMMIT, PART, REVERT, ensemble_path, path_at
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired, PartState
-from deployments.subnet.orchestrator import plan_for
-from deployments.version.selectors import ensemble_in
-from deployments.volume.remote.selectors import as_stored
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parts import for_release, part_of
+from deployments.storage.volume.remote.selectors import as_stored
 from node.actors.rules.message import Message
 from node.models import Peer
 from node.volume.people import PEOPLE_SINCE, person_key

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs import frames
+from deployments.access.logs import frames
 from dmsweb.cli.array.reading import Item
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.patience import patiently

@@ -78,7 +78,7 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
             if (retries, retry_pause, into) != (None, None, None):
                 raise click.UsageError("--retries, --retry-pause and --into need --array or --array-file")
             return command(*args, array=None, **others)
-        from deployments.array.rules.tasks import Tasks  # it loads the model of ensembles
+        from deployments.lifecycle.array.rules.tasks import Tasks  # it loads the model of ensembles
 
         lines = None if array_file is None else _lines(array_file)
         Tasks.parse(indices or "", lines)  # before anything is uploaded

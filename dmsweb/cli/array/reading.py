@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from deployments.array.rules.words import progress
+from deployments.lifecycle.array.rules.words import progress
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Table, table
 from dmsweb.cli.common.patience import patiently

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from deployments.ensemble.parse import has_schedule
+from deployments.spec.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.session import Session, verb

@@ -7,7 +7,7 @@ import re
 import click
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.limits import SERVICE_COPIES
+from deployments.spec.ensemble.limits import SERVICE_COPIES
 from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb

@@ -20,8 +20,8 @@ from urllib3.util import Url, parse_url
 
 from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
-from deployments.logs import frames
-from deployments.logs.frames import Frame
+from deployments.access.logs import frames
+from deployments.access.logs.frames import Frame
 from dmsweb.cli.common.connections import CHUNK_BYTES, Body, Params, connections_to, query_of, refusal_of
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import site_urls

@@ -24,7 +24,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.logs.frames import Frame
+from deployments.access.logs.frames import Frame
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.saved_login import SavedLogin
 from dmsweb.home import Home

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from deployments.cost.rules.lines import money_words
+from deployments.billing.cost.rules.lines import money_words
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 

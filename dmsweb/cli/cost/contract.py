@@ -12,9 +12,16 @@ from click.core import ParameterSource
 
 from capabilities.rules import gojson
 from capabilities.rules.times import point
-from deployments.cost.rules.asking import Asked
-from deployments.cost.rules.contract import short
-from deployments.cost.rules.terms import FEE_PATTERN, NS, RESOURCE_FEES, Model, PaymentPeriod, TimeUnit
+from deployments.billing.cost.rules.asking import Asked
+from deployments.billing.cost.rules.contract import short
+from deployments.billing.cost.rules.terms import (
+    FEE_PATTERN,
+    NS,
+    RESOURCE_FEES,
+    Model,
+    PaymentPeriod,
+    TimeUnit,
+)
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.reading import TEXT_FILE, read_text

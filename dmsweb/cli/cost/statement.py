@@ -12,8 +12,8 @@ from pydantic import ValidationError
 from capabilities.rules import gojson
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.cost.rules.amounts import hours_in_words
-from deployments.cost.rules.lines import (
+from deployments.billing.cost.rules.amounts import hours_in_words
+from deployments.billing.cost.rules.lines import (
     REST,
     LinesBy,
     balance_words,
@@ -24,8 +24,8 @@ from deployments.cost.rules.lines import (
     statement_rows,
     title_of,
 )
-from deployments.cost.rules.papers import Deed
-from deployments.cost.rules.statement import SignedStatement
+from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.statement import SignedStatement
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs

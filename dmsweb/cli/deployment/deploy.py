@@ -8,7 +8,7 @@ import click
 from click.core import ParameterSource
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.parse import has_schedule
+from deployments.spec.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import Follower, array_submit, tell_submitted

@@ -20,7 +20,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.compose_names import DOTENV, NAMES
 
 if TYPE_CHECKING:
-    from deployments.translate import Outline
+    from deployments.spec.translate import Outline
 
 PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64

@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.parse import Parsed, parse
-from deployments.ensemble.problems import Mark, Problem, Report
-from deployments.ensemble.text.placeholders import resolve_placeholders, sources_of
-from deployments.ensemble.text.source import decode, read, read_stream
+from deployments.spec.ensemble.parse import Parsed, parse
+from deployments.spec.ensemble.problems import Mark, Problem, Report
+from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of
+from deployments.spec.ensemble.text.source import decode, read, read_stream
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.context import packed_by, there, with_contexts
 from dmsweb.cli.files.uploads import Uploads

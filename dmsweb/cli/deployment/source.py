@@ -12,11 +12,11 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.ensemble.parse import parse
-from deployments.ensemble.problems import Problem
 from deployments.rules.names import NAME_MAX, name_of
-from deployments.translate import LEFT_OUT, Outline, Translation, services_of
-from deployments.translate.allowed import allowance_of, with_one_command
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.translate import LEFT_OUT, Outline, Translation, services_of
+from deployments.spec.translate.allowed import allowance_of, with_one_command
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import typed_project

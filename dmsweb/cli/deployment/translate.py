@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.problems import Problem
-from deployments.translate import Translation
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.translate import Translation
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.compose import ComposeFiles

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import click
 
-from deployments.ensemble.parse import Parsed
-from deployments.ensemble.problems import Problem
-from deployments.ensemble.secrets import secrets_of
-from deployments.translate import Translation
+from deployments.spec.ensemble.parse import Parsed
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.spec.translate import Translation
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb

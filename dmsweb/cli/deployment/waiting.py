@@ -8,7 +8,7 @@ from typing import Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.results import lost
+from deployments.spec.formats.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import next_step, state_word, tell_placement

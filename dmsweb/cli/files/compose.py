@@ -12,9 +12,9 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
-from deployments.translate import Files, Folders, Outline, Translation, outline, translate, variables_at
-from deployments.translate.compose import OF_SERVICE
-from deployments.translate.project.name import VARIABLE as NAME_VARIABLE
+from deployments.spec.translate import Files, Folders, Outline, Translation, outline, translate, variables_at
+from deployments.spec.translate.compose import OF_SERVICE
+from deployments.spec.translate.project.name import VARIABLE as NAME_VARIABLE
 from dmsweb.cli.files.compose_names import DOTENV, NAMES, OVERRIDES
 from dmsweb.cli.files.uploads import Uploads
 

@@ -11,13 +11,13 @@ from typing import Any
 import yaml
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.problems import Mark, Report
-from deployments.ensemble.text.load import load
-from deployments.ensemble.text.placeholders import UNPACKED
-from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
-from deployments.formats.entries import FILE, FOLDER, is_digest
-from deployments.formats.repository import is_address
+from deployments.spec.ensemble.problems import Mark, Report
+from deployments.spec.ensemble.text.load import load
+from deployments.spec.ensemble.text.placeholders import UNPACKED
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
+from deployments.spec.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
+from deployments.spec.formats.entries import FILE, FOLDER, is_digest
+from deployments.spec.formats.repository import is_address
 from dmsweb.cli.files.uploads import Uploads
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.

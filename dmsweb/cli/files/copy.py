@@ -11,7 +11,7 @@ from typing import cast
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.archives import Broken, gathered, sifted
+from deployments.spec.formats.archives import Broken, gathered, sifted
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.ignore import warn_of_private
 from dmsweb.cli.files.results import FROM_WORKLOAD, machine

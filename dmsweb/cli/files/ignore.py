@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, Ignored, Read
+from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, Ignored, Read
 from dmsweb.cli.common.output import Output
 from workers.browse.tree import shown
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.repository import is_address
+from deployments.spec.formats.repository import is_address
 from dmsweb.cli.common.session import Session
 
 # The site fetches for at most some minutes.

@@ -19,9 +19,9 @@ from urllib3.exceptions import HTTPError
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.archives import opened
-from deployments.formats.entries import leaves
-from deployments.formats.results import Left
+from deployments.spec.formats.archives import opened
+from deployments.spec.formats.entries import leaves
+from deployments.spec.formats.results import Left
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session

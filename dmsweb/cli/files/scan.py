@@ -16,8 +16,8 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.bundle import Bundle, digest_of
-from deployments.formats.entries import (
+from deployments.spec.formats.bundle import Bundle, digest_of
+from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
@@ -32,7 +32,7 @@ from deployments.formats.entries import (
     shown,
     time_of,
 )
-from deployments.formats.ignore import Ignored
+from deployments.spec.formats.ignore import Ignored
 
 # On average so many small files share a chunk, unless it is full before.
 TOGETHER: Final = 64

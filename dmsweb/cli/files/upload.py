@@ -7,8 +7,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.formats.bundle import frame
-from deployments.formats.ignore import Ignored
+from deployments.spec.formats.bundle import frame
+from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session

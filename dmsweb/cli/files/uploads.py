@@ -9,9 +9,9 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.entries import FILE, FOLDER, time_of
-from deployments.formats.ignore import Ignored
-from deployments.formats.repository import is_address
+from deployments.spec.formats.entries import FILE, FOLDER, time_of
+from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.repository import is_address
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import fetch

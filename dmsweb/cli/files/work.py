@@ -13,7 +13,7 @@ from websockets.sync.client import connect
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.archives import opened
+from deployments.spec.formats.archives import opened
 from dmsweb.cli.common.client import Answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC

@@ -9,7 +9,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.logs.query import PREVIOUS
+from deployments.access.logs.query import PREVIOUS
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, verb

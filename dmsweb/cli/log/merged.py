@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs.frames import NOTICE, TEXT, Frame
-from deployments.logs.text import is_lost
+from deployments.access.logs.frames import NOTICE, TEXT, Frame
+from deployments.access.logs.text import is_lost
 from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import Safe
 from dmsweb.cli.common.session import Session

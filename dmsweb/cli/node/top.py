@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from deployments.usage.rules import By, Period, shown
+from deployments.billing.usage.rules import By, Period, shown
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 

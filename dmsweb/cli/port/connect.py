@@ -15,7 +15,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.subnet.clients.rules import CLIENT, Tunnel, configuration, key_pair
+from deployments.access.subnet.clients.rules import CLIENT, Tunnel, configuration, key_pair
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment

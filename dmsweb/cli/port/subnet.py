@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.subnet.clients.rules import CLIENT, NETWORK
+from deployments.access.subnet.clients.rules import CLIENT, NETWORK
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
-from deployments.open.rules import TOKEN_KEY_LENGTH
+from deployments.access.open.rules import TOKEN_KEY_LENGTH
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment, table

@@ -7,7 +7,7 @@ import sys
 import click
 
 from capabilities.rules.product import DMS
-from deployments.secret.rules.registries import HUB, host_in, login_name
+from deployments.storage.secret.rules.registries import HUB, host_in, login_name
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.rights.secret import team_option, users

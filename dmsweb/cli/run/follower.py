@@ -8,8 +8,8 @@ import time
 from typing import TYPE_CHECKING
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs.frames import NOTICE
-from deployments.logs.text import is_missing
+from deployments.access.logs.frames import NOTICE
+from deployments.access.logs.text import is_missing
 from dmsweb.cli.common.client import Client
 
 if TYPE_CHECKING:

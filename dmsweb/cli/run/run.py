@@ -14,8 +14,8 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.parse import parse
-from deployments.formats.ignore import Ignored
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import array_submit, run_array, tell_submitted

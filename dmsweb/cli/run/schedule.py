@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.model import IfMissed, IfRunning
+from deployments.spec.ensemble.model import IfMissed, IfRunning
 from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.change.differences import difference_lines
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.problems import Report
-from deployments.ensemble.text.placeholders import HELD
-from deployments.ensemble.text.source import decode, read
-from deployments.translate.project.dotenv import Unreadable, read_dotenv
-from deployments.translate.project.interpolation import layered
+from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.text.placeholders import HELD
+from deployments.spec.ensemble.text.source import decode, read
+from deployments.spec.translate.project.dotenv import Unreadable, read_dotenv
+from deployments.spec.translate.project.interpolation import layered
 
 ALLOCATION: Final = "main"
 NODE: Final = "here"

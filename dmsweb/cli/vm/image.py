@@ -9,7 +9,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.files import is_web
+from deployments.spec.ensemble.workload.files import is_web
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.deployment.image import size

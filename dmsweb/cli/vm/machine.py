@@ -9,8 +9,8 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.files import is_web
-from deployments.ensemble.workload.machine import FULL_NAME
+from deployments.spec.ensemble.workload.files import is_web
+from deployments.spec.ensemble.workload.machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, moment, table

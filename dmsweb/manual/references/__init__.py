@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from deployments.ensemble.schema import ensemble_schema
+from deployments.spec.ensemble.schema import ensemble_schema
 from dmsweb.manual.references.commands import commands_page
 from dmsweb.manual.references.environment import environment_page
 

@@ -11,8 +11,8 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.audit.selectors import names_of
-from deployments.consent.behaviors import CONSENT
 from deployments.pages.tabs.head import PATHS
+from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS
 from dmsweb.pages.wording.rules.commands import Command, pieces

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from deployments.open.rules import TOKEN_HEADER
+from deployments.access.open.rules import TOKEN_HEADER
 
 Headers = list[tuple[bytes, bytes]]
 # They belong to one connection (RFC 9110, 7.6.1). The server that answers the browser writes its own.

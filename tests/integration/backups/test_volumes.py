@@ -17,12 +17,12 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.services import identity_for_user
-from deployments.backup.selectors import volumes_passed_over, volumes_to_save
-from deployments.backup.services import backup_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
-from deployments.quota.services import quota_set
-from deployments.transfer import progress
+from deployments.placement.quota.services import quota_set
+from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.storage.backup.services import backup_ended
+from deployments.storage.transfer import progress
 from dmsweb.accounts.services import user_create
 from dmsweb.backup.repository import back_up
 from node.backup.models import BackupRun, Snapshot
@@ -35,8 +35,8 @@ from tests.support.backups import set_up_repository
 from tests.support.require import require
 from tests.support.trees import MIB, described
 from tests.unit.deployments import world
-from tests.unit.deployments.transfer.test_copying import Place, refused
-from tests.unit.deployments.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
+from tests.unit.deployments.storage.transfer.test_copying import Place, refused
+from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
 from workers.backup.access import backup_folder, site_restic
 from workers.backup.volumes import owners, saving
 from workers.backup.volumes.mirror import mirrors_trim

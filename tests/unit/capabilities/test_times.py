@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.units import UnitFault, duration_ns
-from deployments.logs.query import from_params
-from deployments.quota.rules import KINDS
+from deployments.access.logs.query import from_params
+from deployments.placement.quota.rules import KINDS
+from deployments.spec.ensemble.units import UnitFault, duration_ns
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.rights.cap_give import _expires_ns

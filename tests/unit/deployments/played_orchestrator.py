@@ -9,18 +9,18 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.bids.rules.request import Requested
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, Deployment
+from deployments.placement.bids.rules.request import Requested
 from deployments.remote.messages import AllocateRequest, CommitRequest, CommitResponse, PartRequest
 from deployments.remote.rules.reports import InstanceReport
 from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from deployments.remote.services.reports import report_answered
 from deployments.rules.versions import only
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.parts import part_of
 from node.models import Node
 from tests.unit.deployments import world
 

@@ -16,11 +16,11 @@ from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
-from deployments.bids.rules.signed import Terms, bid_sign
-from deployments.bids.services import rounds
 from deployments.engine import due
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
+from deployments.placement.bids.rules.signed import Terms, bid_sign
+from deployments.placement.bids.services import rounds
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import job_reported
 from deployments.rules import states

@@ -12,8 +12,8 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments import behaviors, outside
+from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.logs.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
 from dmsweb.accounts.services import user_create

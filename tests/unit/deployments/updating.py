@@ -10,9 +10,9 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import change_to
+from deployments.lifecycle.version.services import next_number, version_create
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
-from deployments.version.services import next_number, version_create
 from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
 

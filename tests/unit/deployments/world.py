@@ -13,11 +13,11 @@ from capabilities.key import custody
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.allocation.rules.assignments import Ending
-from deployments.allocation.services.reports import allocation_ended
-from deployments.ensemble.model import Ensemble
 from deployments.given import read_given
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.reports import allocation_ended
 from deployments.models import Allocation, Deployment
+from deployments.spec.ensemble.model import Ensemble
 from deployments.submit import deployment_submit
 from node.models import Node, Onboarding
 from tests.support.reports import allocation_started

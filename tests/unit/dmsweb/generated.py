@@ -21,7 +21,7 @@ from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from deployments import models as work
 from deployments import outside as work_outside
-from deployments.browse import services as browsing
+from deployments.access.browse import services as browsing
 from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.token.services import token_create
 from node import models as machine

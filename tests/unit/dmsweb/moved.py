@@ -10,8 +10,8 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation, AllocationSample, Deployment
-from deployments.nodes.services.loss import node_beat, note_lost_nodes
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
 from tests.unit.deployments import world

@@ -8,10 +8,10 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
-from deployments.plan.services import plan
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.plan.services import plan
 from deployments.remote.services.received_requests import request_answer
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.plan.services import plan
-from deployments.translate import translate
-from deployments.translate.allowed import with_one_command
+from deployments.placement.plan.services import plan
+from deployments.spec.translate import translate
+from deployments.spec.translate.allowed import with_one_command
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.allowance.rules import ALLOWANCES, Way, covers, from_words, read

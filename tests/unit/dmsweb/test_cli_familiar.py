@@ -22,7 +22,7 @@ from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
 from dmsweb.cli.run.schedule_lines import SCHEDULES
-from tests.unit.deployments.secret.test_secrets import using
+from tests.unit.deployments.storage.secret.test_secrets import using
 from tests.unit.dmsweb.elsewhere import Spread
 
 # Each way to write an option of `run`, with the parameter that it sets and its value.

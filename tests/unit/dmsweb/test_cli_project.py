@@ -10,8 +10,8 @@ import click
 import pytest
 
 from capabilities.rules.refusal import not_found
-from deployments.ensemble.parse import parse
 from deployments.rules.names import name_of
+from deployments.spec.ensemble.parse import parse
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import meant, meant_with_services
 from dmsweb.cli.deployment.source import Source, text_of

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.results import still_held
-from deployments.logs.frames import NOTICE
-from deployments.logs.text import Piece, broken
+from deployments.access.logs.frames import NOTICE
+from deployments.access.logs.text import Piece, broken
+from deployments.spec.formats.results import still_held
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import tell_results
 from dmsweb.cli.files.results import Results, Wanted

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble import parse
+from deployments.spec.ensemble import parse
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run

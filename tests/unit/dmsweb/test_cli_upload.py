@@ -13,11 +13,11 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble import parse
-from deployments.ensemble.parts import for_release
-from deployments.formats.bundle import digest_of, unframed
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.formats.ignore import Ignored
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.parts import for_release
+from deployments.spec.formats.bundle import digest_of, unframed
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.files import upload as uploading
 from dmsweb.cli.files.compose import converted

@@ -14,13 +14,13 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.subnet.clients.rules import CLIENT, NETWORK, NO_KEY, key_pair, public_key_of
+from deployments.access.subnet.clients.services import OF_A_PERSON_MAX, clients_review
+from deployments.access.subnet.rules.parties import Memory, Outage
+from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Plan, Report, Way
+from deployments.access.subnet.services import reported
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router, Subnet, SubnetClient
-from deployments.subnet.clients.rules import CLIENT, NETWORK, NO_KEY, key_pair, public_key_of
-from deployments.subnet.clients.services import OF_A_PERSON_MAX, clients_review
-from deployments.subnet.rules.parties import Memory, Outage
-from deployments.subnet.rules.wire import Endpoint, Holding, Link, Plan, Report, Way
-from deployments.subnet.services import reported
 from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create
 from dmsweb.cli.common.session import Session

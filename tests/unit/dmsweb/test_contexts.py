@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.parse import parse
-from deployments.formats.ignore import Ignored, Patterns
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.formats.ignore import Ignored, Patterns
 from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan

@@ -21,8 +21,8 @@ from capabilities.models import AuditEntry, Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import revoke
-from deployments.exec import services as execs
-from deployments.exec.services import EXEC
+from deployments.access.exec import services as execs
+from deployments.access.exec.services import EXEC
 from deployments.models import Allocation, ExecSession
 from deployments.outside import OUTSIDE, Unopened
 from dmsweb.accounts.models import ApiToken

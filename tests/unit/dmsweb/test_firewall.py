@@ -14,7 +14,7 @@ from node.firewall.behaviors import ACCEPT, SET, STATUS
 from node.firewall.rules.egress import Proof
 from node.firewall.services import record
 from node.models import FirewallRule, Peer
-from tests.unit.deployments.firewall.guests import site
+from tests.unit.deployments.access.firewall.guests import site
 
 pytestmark = pytest.mark.django_db
 BROKEN = Proof(False, "nft is missing", "apt install nftables")

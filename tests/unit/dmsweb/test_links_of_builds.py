@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.formats.entries import FOLDER, LINK, ROOT, Entry, Unfit, with_links
-from deployments.formats.ignore import Ignored
+from deployments.spec.formats.entries import FOLDER, LINK, ROOT, Entry, Unfit, with_links
+from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
 from workers.files.context import Folder

@@ -15,12 +15,12 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.logs.frames import TEXT
+from deployments.access.open.routes import route_of
+from deployments.access.open.services import Ticket, open_refused
 from deployments.engine.advance import deployment_advance
-from deployments.logs.frames import TEXT
 from deployments.metrics import of_deployments
 from deployments.models import Allocation, AllocationTombstone, Deployment, Version
-from deployments.open.routes import route_of
-from deployments.open.services import Ticket, open_refused
 from deployments.outside import OUTSIDE
 from deployments.removal import take_away
 from dmsweb.cli.common.session import Session

@@ -20,13 +20,13 @@ from django.utils import timezone
 from capabilities.models import Identity, Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import grant
-from deployments.browse import answers
-from deployments.cost.views import tables
+from deployments.access.browse import answers
+from deployments.access.open.visits import address_of, visit_ask, visit_enter
+from deployments.billing.cost.views import tables
 from deployments.models import Array, ExecSession, WebAddress
-from deployments.open.visits import address_of, visit_ask, visit_enter
 from deployments.outside import OUTSIDE
 from deployments.remote.services.grants import ensemble_ungrant
-from deployments.volume.remote import messages as stored
+from deployments.storage.volume.remote import messages as stored
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
@@ -55,13 +55,13 @@ SERVED_BY = {
     "terminal": "ws/exec/<str:ticket>/",
     "volume socket": "ws/exec/<str:ticket>/",
     "forward": "ws/port/<str:ticket>/",
-    "followed log": "deployments/allocation/logs.py",
-    "long log": "deployments/allocation/logs.py",
-    "file": "deployments/browse/answers.py",
-    "volume file": "deployments/browse/answers.py",
-    "results": "deployments/files/views.py",
+    "followed log": "deployments/lifecycle/allocation/logs.py",
+    "long log": "deployments/lifecycle/allocation/logs.py",
+    "file": "deployments/access/browse/answers.py",
+    "volume file": "deployments/access/browse/answers.py",
+    "results": "deployments/storage/files/views.py",
     "array results": "deployments/pages/arrays/results.py",
-    "costs": "deployments/cost/views/tables.py",
+    "costs": "deployments/billing/cost/views/tables.py",
     "upload": "dmsweb/api/uploads.py",
     "service stream": "dmsweb/proxy/front.py",
     "service socket": "dmsweb/proxy/front.py",
@@ -372,7 +372,7 @@ async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
     def having(pattern: str) -> set[str]:
         return {name for name, text in sources.items() if re.search(pattern, text)}
 
-    assert having(r"\b(StreamingHttpResponse|FileResponse)[()]") == {"deployments/sharing/checks.py"}
+    assert having(r"\b(StreamingHttpResponse|FileResponse)[()]") == {"deployments/access/sharing/checks.py"}
     streams = having(r"(?<!class )\bCheckedStream\(|async def __call__\(self, scope") - having(r"\(Watched, ")
     # These serve nobody for long: they limit the time of a body, or only pass a request on.
     short = {"dmsweb/origins.py", "dmsweb/request_threads.py", "dmsweb/accounts/password/gate.py"}

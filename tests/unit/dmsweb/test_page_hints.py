@@ -9,7 +9,7 @@ import pytest
 from django.template import Context, Template
 from django.urls import reverse
 
-from deployments.bids.services.rounds import REQUEST
+from deployments.placement.bids.services.rounds import REQUEST
 from dmsweb.accounts.roles import role_assign
 from dmsweb.pages.wording.rules.commands import PAGES, Command, pieces
 from dmsweb.pages.wording.rules.terms import with_capital, without_groups

@@ -22,7 +22,7 @@ from dmsweb.sockets.live import allowed_groups
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.array.batch import Batch
+from tests.unit.deployments.lifecycle.array.batch import Batch
 from tests.unit.dmsweb.test_pages_form import NEW, SUMMARY, fields
 from workers.log.storage import RESULTS, attempt_folder, keep_pieces
 

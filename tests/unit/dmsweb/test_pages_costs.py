@@ -14,8 +14,8 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.cost.rules.papers import Deed
-from deployments.cost.rules.terms import Model
+from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.terms import Model
 from deployments.models import Budget, Charge, Contract, Statement
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.cost.budget import budget
@@ -23,7 +23,7 @@ from dmsweb.cli.cost.contract import contract
 from dmsweb.cli.cost.statement import statement
 from node.actors.invocation import invoke
 from node.models import Notice, Peer
-from tests.unit.deployments.cost.books import HOUR, Partner, charged
+from tests.unit.deployments.billing.cost.books import HOUR, Partner, charged
 
 pytestmark = pytest.mark.django_db
 ODD = '=cmd|"<b>x</b>'

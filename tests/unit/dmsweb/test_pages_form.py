@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.ensemble import parse
 from deployments.models import Bid, Deployment, Secret
 from deployments.pages.form.draft import begun
 from deployments.pages.form.rules import Fit, command_for, with_secrets, without_secrets
+from deployments.spec.ensemble import parse
 from node.models import Node, Reservation
 from node.outside import OUTSIDE
 

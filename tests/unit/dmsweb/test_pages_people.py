@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership
-from deployments.quota.services import quota_set
+from deployments.placement.quota.services import quota_set
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import role_assign, role_get, role_of, role_set
 from dmsweb.accounts.services import users

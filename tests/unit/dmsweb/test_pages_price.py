@@ -7,9 +7,9 @@ import json
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.rules.assignments import Ending
-from deployments.allocation.services.reports import allocation_ended
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.reports import allocation_ended
 from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node

@@ -13,9 +13,9 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.bids.rules.request import Requested
-from deployments.bids.selectors import outcome
 from deployments.models import Bid, BidRequest, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.selectors import outcome
 from deployments.remote.services.received_requests import RECEIVED, request_answer
 from node.models import Node, Peer
 from node.outside import OUTSIDE

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from capabilities.models import Token
 from capabilities.services import revoke
-from deployments.exec.services import EXEC
+from deployments.access.exec.services import EXEC
 from deployments.models import Allocation
 from node.models import Node
 from tests.support.rows import instance_row

@@ -9,12 +9,12 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.services import fetch
-from deployments.formats.repository import Repository
-from deployments.image.services import image_add
 from deployments.models import VmImage
 from deployments.outside import OUTSIDE
-from deployments.queue.services.queue import refuse_full
+from deployments.placement.queue.services.queue import refuse_full
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.services import fetch
+from deployments.storage.image.services import image_add
 from node.models import Image
 from tests.unit.workers.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
 from workers.image import named

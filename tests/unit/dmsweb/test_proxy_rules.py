@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from deployments.open.rules import names_for
+from deployments.access.open.rules import names_for
 from dmsweb.proxy.rules.headers import from_elsewhere, to_browser, to_service
 from dmsweb.proxy.rules.hosts import location, service_host, service_named
 

@@ -10,10 +10,10 @@ import pytest
 from django.apps import apps
 from django.utils import timezone
 
+from deployments.access.open.publishing import open_to_all
+from deployments.access.open.visits import allocation_at
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, WebAddress
-from deployments.open.publishing import open_to_all
-from deployments.open.visits import allocation_at
 from deployments.removal import deployments_forget
 from dmsweb.accounts.roles import role_assign
 from node.actors.invocation import invoke

@@ -20,7 +20,7 @@ from capabilities.models import AuditEntry, Token
 from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept, rules, sweep
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.times import NS
-from deployments.allocation.services.samples import is_kept
+from deployments.lifecycle.allocation.services.samples import is_kept
 from deployments.models import (
     Allocation,
     AllocationAttempt,

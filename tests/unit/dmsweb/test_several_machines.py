@@ -9,9 +9,9 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Deployment
-from deployments.nodes.services.loss import node_beat
-from deployments.translate import translate
+from deployments.spec.translate import translate
 from node.actors.invocation import invoke
 from node.models import Onboarding
 from node.outside import OUTSIDE

@@ -18,9 +18,9 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
+from deployments.access.open.visits import address_of
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
-from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
 from deployments.rules.sharing import Level
 from dmsweb.accounts.models import User

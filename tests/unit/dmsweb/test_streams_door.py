@@ -15,8 +15,8 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_peer
-from deployments.logs.cursor import SECOND_NS, Cursor, unpack
-from deployments.logs.text import Piece
+from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack
+from deployments.access.logs.text import Piece
 from deployments.models import Allocation, AllocationSample, Deployment, ExecSession, Job
 from deployments.outside import OUTSIDE, LogChunk
 from deployments.remote.services.grants import ensemble_grant, ensemble_ungrant

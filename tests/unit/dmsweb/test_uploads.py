@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.bundle import digest_of, framed
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.bundle import digest_of, framed
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from dmsweb.accounts.token.services import token_create
 from dmsweb.api.uploads import KIND, PATH, Uploads, chunks
 from tests.unit.node.doorway import house

@@ -15,9 +15,9 @@ from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.access.open.selectors import publications_of
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, WebAddress
-from deployments.open.selectors import publications_of
 from deployments.outside import OUTSIDE, Unopened
 from dmsweb.asgi import application
 from dmsweb.proxy import front, gate

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from deployments.subnet.rules.wire import Share
+from deployments.access.subnet.rules.wire import Share
 from workers.executors.docker.names.parts import SegmentShare
 from workers.executors.docker.names.pools import LATEST, AddressPool, AddressPools, Entry
 from workers.executors.docker.names.routes import TABLES, captured, routes_in

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from deployments.bids.rules.request import Requested
-from deployments.ensemble import parse
-from deployments.rights.rules import DROPPED
+from deployments.lifecycle.rights.rules import DROPPED
+from deployments.placement.bids.rules.request import Requested
 from deployments.rules.confinement import violations
-from deployments.translate import translate
+from deployments.spec.ensemble import parse
+from deployments.spec.translate import translate
 from node.allowance.rules import ALLOWANCES
 from tests.unit.workers.test_docker_spec import AROUND, request
 from workers.executors.docker.rules import container, state

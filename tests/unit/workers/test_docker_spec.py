@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.ensemble.workload.model import Workload
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker.gpu import gpu_options
 from workers.executors.docker.rules import container, state

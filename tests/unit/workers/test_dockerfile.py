@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.secret.rules.registries import images_in
+from deployments.storage.secret.rules.registries import images_in
 from workers.executors.docker.rules.dockerfile import (
     SHELL,
     Step,

@@ -11,8 +11,8 @@ from django.db import OperationalError
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation
-from deployments.nodes.services.loss import node_beat, note_lost_nodes
 from node.models import Node
 from node.workers.selectors import PATIENCE
 from tests.unit.deployments import world

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.formats.repository import Repository, is_address
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.repository import Repository, is_address
 from tests.support.git_server import git, serving
 from workers.files.git import fetched
 from workers.files.store import Store

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from deployments.ensemble.model import HealthcheckSpec
+from deployments.spec.ensemble.model import HealthcheckSpec
 from tests.support.examples import examples
 from tests.support.require import ROOT, require
 from workers.health import checks as module

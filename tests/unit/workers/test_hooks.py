@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from deployments.bids.rules.request import Requested
-from deployments.ensemble.workload.hooks import HOOKS, PreStartHook
-from deployments.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery
+from deployments.placement.bids.rules.request import Requested
 from deployments.rules.confinement import violations
-from deployments.translate import translate
-from deployments.translate.notes import Translation
+from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
+from deployments.spec.translate import translate
+from deployments.spec.translate.notes import Translation
 from tests.unit.workers.test_docker_spec import request
 from workers.executors.docker.hooks.journal import CUT, OUTPUT_MAX_BYTES, Journal
 from workers.executors.docker.hooks.rules import request_for

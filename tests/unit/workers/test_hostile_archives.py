@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from deployments.formats.archives import END, Broken, sifted
+from deployments.spec.formats.archives import END, Broken, sifted
 from dmsweb.cli.files.results import FROM_WORKLOAD
 from tests.support.archives import archive_of
 from workers.browse.tree import FOLDER, Fault, Tree

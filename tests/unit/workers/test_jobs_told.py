@@ -11,8 +11,8 @@ from django.utils import timezone
 
 from capabilities.models import Token
 from capabilities.services import authorize, identity_for_peer
-from deployments.bids.rules.request import Requested
 from deployments.models import Job
+from deployments.placement.bids.rules.request import Requested
 from deployments.remote.services.received_requests import request_answer
 from deployments.rules.paths import ensemble_path
 from node.models import Node, Onboarding, Peer

@@ -6,7 +6,7 @@ import io
 import tarfile
 from collections.abc import Iterator
 
-from deployments.ensemble.model import KeySpec
+from deployments.spec.ensemble.model import KeySpec
 from workers.executors.order import Inside
 from workers.secret.keys import copies_of, home_of
 

@@ -9,9 +9,9 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import RequestedNode
-from deployments.bids.services.bid_terms import Bidder
-from deployments.bids.services.bidding import location_reasons
+from deployments.placement.bids.rules.request import RequestedNode
+from deployments.placement.bids.services.bid_terms import Bidder
+from deployments.placement.bids.services.bidding import location_reasons
 from node.actors import invocation
 from node.capability.services import coordinates_of, place_of, source_of
 from node.machine.services.capacity import Fitting

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.accounts.services import user_machine_set
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
 from tests.support.require import ROOT
 from workers.runner.reconcile import LANES, Action, NodeState, Verb, reconcile_node
 

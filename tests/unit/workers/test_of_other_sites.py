@@ -16,15 +16,15 @@ from websockets.sync.server import ServerConnection, serve
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.logs.cursor import SECOND_NS, Cursor, pack
+from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
-from deployments.logs.cursor import SECOND_NS, Cursor, pack
-from deployments.logs.query import PREVIOUS, LogQuery
+from deployments.lifecycle.version.services import version_add
 from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Part
 from deployments.outside import Command, Unopened
 from deployments.remote.messages import JobState
 from deployments.remote.services.received_reports import report_take
 from deployments.rules import states
-from deployments.version.services import version_add
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable

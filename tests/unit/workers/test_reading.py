@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.cursor import Cursor
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from workers.executors.process import logs
 from workers.executors.process.shim import Log
 from workers.log import files as logfiles

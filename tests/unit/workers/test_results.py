@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.archives import END, Sieve, opened
-from deployments.formats.results import Left
 from deployments.models import Allocation
+from deployments.spec.formats.archives import END, Sieve, opened
+from deployments.spec.formats.results import Left
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
 from workers.files.results import Archive, part_of

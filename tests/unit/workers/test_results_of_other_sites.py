@@ -17,10 +17,10 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.services import results_left
-from deployments.files.views import results_answer
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.storage.files.services import results_left
+from deployments.storage.files.views import results_answer
 from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
 from tests.support.rows import spec_document

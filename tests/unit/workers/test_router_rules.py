@@ -9,7 +9,17 @@ from ipaddress import IPv4Network as Network
 
 import pytest
 
-from deployments.subnet.rules.wire import Endpoint, Forward, Link, Member, Name, Plan, Segment, Share, Way
+from deployments.access.subnet.rules.wire import (
+    Endpoint,
+    Forward,
+    Link,
+    Member,
+    Name,
+    Plan,
+    Segment,
+    Share,
+    Way,
+)
 from tests.support.plans import contradictory_plan
 from workers.executors.docker.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
 from workers.executors.docker.router.rules import names, settings

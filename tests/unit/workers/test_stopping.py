@@ -19,8 +19,8 @@ from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.services.rounds import rounds_uncollected
 from deployments.models import BidRequest, Part
+from deployments.placement.bids.services.rounds import rounds_uncollected
 from deployments.remote.services.parts import parts_due
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox

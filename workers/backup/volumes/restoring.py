@@ -17,10 +17,10 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.backup.services import file_target
 from deployments.models import Transfer
 from deployments.outside import Command, Terminal
 from deployments.rules.states import TRANSFER_OPEN
+from deployments.storage.backup.services import file_target
 from node.backup.models import Snapshot
 from node.backup.rules.snapshots import Entry
 from node.machine.rules.quantities import show_bytes

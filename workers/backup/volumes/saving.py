@@ -17,13 +17,13 @@ from redis import RedisError
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.backup.selectors import Writer, why_not_saved, writers_to
-from deployments.backup.services import backup_ended
 from deployments.models import VolumeBackup
 from deployments.outside import Command, Unopened
 from deployments.rules.browsing import PAUSE
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
+from deployments.storage.backup.selectors import Writer, why_not_saved, writers_to
+from deployments.storage.backup.services import backup_ended
 from node.backup.models import Snapshot
 from node.backup.services import snapshot_note, volume_tags
 from node.models import Volume

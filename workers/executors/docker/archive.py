@@ -10,7 +10,7 @@ from typing import Any
 
 from docker.errors import NotFound
 
-from deployments.formats.results import ABSENT
+from deployments.spec.formats.results import ABSENT
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine

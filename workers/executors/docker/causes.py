@@ -27,7 +27,7 @@ from typing import Final
 import psutil
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.model import AllocationType
+from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.engine import Engine
 

@@ -17,15 +17,15 @@ from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.names import Layout
-from deployments.ensemble.model import AllocationType
-from deployments.ensemble.workload.hooks import Hook, PreStartHook
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from deployments.access.subnet.rules.wire import Report
+from deployments.lifecycle.allocation.rules.names import Layout
 from deployments.outside import Command, Terminal
 from deployments.rules.browsing import PAUSE
-from deployments.secret.rules.masking import Covers
-from deployments.subnet.rules.wire import Report
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.workload.hooks import Hook, PreStartHook
+from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
 from workers.executors.base import (

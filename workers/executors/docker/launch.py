@@ -12,7 +12,7 @@ import psutil
 from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
+from deployments.spec.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
 from node.machine.rules.instances import public_id

@@ -17,8 +17,8 @@ from typing import Any
 from docker.errors import NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.query import LogQuery
-from deployments.logs.text import NUMBERS_OF, SECOND_NS, Piece, notice
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import NUMBERS_OF, SECOND_NS, Piece, notice
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.streams import framed, gathered

@@ -24,9 +24,9 @@ from pathlib import Path
 from urllib.parse import quote
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
-from deployments.secret.rules.masking import NOTHING, Covers, Replacer
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from deployments.storage.secret.rules.masking import NOTHING, Covers, Replacer
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Generator, Iterator
 from itertools import chain
 
-from deployments.formats.results import ABSENT
+from deployments.spec.formats.results import ABSENT
 from workers.browse import packer
 from workers.browse.tree import FOLDER, Fault, Tree
 from workers.executors.base import Cause, ExecutorError

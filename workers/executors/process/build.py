@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import Numbers
-from deployments.ensemble.workload.model import Workload
 from deployments.rules.confinement import violations
+from deployments.spec.ensemble.workload.model import Workload
 from node.volume.people import keeper_parts
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
-from deployments.ensemble.model import AllocationType
-from deployments.ensemble.workload.model import Workload
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import leave_if_stopping
 from workers.browse.here import Files
 from workers.browse.here import request as files_request

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.query import LogQuery
-from deployments.logs.text import NUMBERS_OF, Piece, lost
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import NUMBERS_OF, Piece, lost
 from workers.executors.base import Cause, ExecutorError
 from workers.log import files
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS, Numbers
-from deployments.ensemble.workload.machine import ALONE, UEFI
-from deployments.ensemble.workload.model import Workload
 from deployments.outside import Command, Terminal
+from deployments.spec.ensemble.workload.machine import ALONE, UEFI
+from deployments.spec.ensemble.workload.model import Workload
 from workers.executors.base import Availability, Cause, Execution, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process.executor import PROBES, ProcessExecutor

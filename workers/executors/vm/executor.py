@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.machine import KVM, UEFI
 from deployments.outside import Command, Terminal
+from deployments.spec.ensemble.workload.machine import KVM, UEFI
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.names.tool import Tool

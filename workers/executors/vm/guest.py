@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from deployments.ensemble.workload.machine import RAM_OVERHEAD_BYTES, first_disk_bytes
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.machine import RAM_OVERHEAD_BYTES, first_disk_bytes
+from deployments.spec.ensemble.workload.model import Workload
 from node.allowance.rules import for_device
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.firmware import uefi

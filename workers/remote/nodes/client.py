@@ -16,9 +16,9 @@ from redis import RedisError
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.logs.cursor import Cursor, unpack
-from deployments.logs.query import LogQuery
-from deployments.logs.text import broken
+from deployments.access.logs.cursor import Cursor, unpack
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import broken
 from deployments.models import Allocation
 from deployments.outside import Command, LogChunk, Unopened
 from node.models import Node

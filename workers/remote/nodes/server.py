@@ -15,8 +15,8 @@ from typing import Any
 from django.db import close_old_connections
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs.cursor import Cursor, pack
-from deployments.logs.query import LogQuery
+from deployments.access.logs.cursor import Cursor, pack
+from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from workers.files.results import results_of

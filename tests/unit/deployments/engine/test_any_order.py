@@ -27,10 +27,10 @@ from bench.sim.sites.world import Flaw, Node, Weather
 from deployments.engine.facts import Facts
 from deployments.engine.rules.standby import lacking
 from deployments.engine.subjects import Instance
-from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status, UpdateState
 from deployments.rules.versions import Wanted
+from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
 

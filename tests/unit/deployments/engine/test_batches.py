@@ -9,14 +9,14 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.allocation.rules.assignments import Ended, Ending, Receipt, Started
-from deployments.allocation.services.reports import reports_store
 from deployments.engine.advance import deployment_advance, deployments_advance
 from deployments.engine.due import under_way
+from deployments.lifecycle.allocation.rules.assignments import Ended, Ending, Receipt, Started
+from deployments.lifecycle.allocation.services.reports import reports_store
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules import states
 from deployments.rules.failures import Cause
-from deployments.version.selectors import ensemble_in, wanted_in
 from node.models import Reservation
 from node.outside import OUTSIDE
 from tests.support.runner import InlineRunner

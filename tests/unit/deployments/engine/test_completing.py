@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble import parse
-from deployments.ensemble.document import allocation_document
-from deployments.ensemble.parts import for_release
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.translate import translate
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.parts import for_release
+from deployments.spec.translate import translate
 from node.models import Reservation
 from tests.unit.deployments import world
 

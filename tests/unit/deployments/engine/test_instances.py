@@ -9,17 +9,17 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services import replaced
+from deployments.billing.usage.services import usage_uncounted
 from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import resources_freed
+from deployments.lifecycle.allocation.services import replaced
+from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
-from deployments.nodes.services.loss import node_beat
 from deployments.removal import deployments_delete, take_away
 from deployments.rules import states
 from deployments.services.stop import stop_ask
-from deployments.usage.services import usage_uncounted
-from deployments.volume.selectors import mounted_by, mounts_of
+from deployments.storage.volume.selectors import mounted_by, mounts_of
 from node.machine.services.drain import drain
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world

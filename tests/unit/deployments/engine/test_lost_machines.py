@@ -10,11 +10,11 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.recovery import execution_id
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
+from deployments.lifecycle.allocation.services.recovery import execution_id
+from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed, note_lost_nodes
 from deployments.models import Allocation, Deployment, Job
-from deployments.nodes.services.loss import node_beat, not_redeployed, note_lost_nodes
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.models import Node, Reservation

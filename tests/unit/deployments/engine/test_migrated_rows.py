@@ -14,9 +14,9 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.document import ensemble_document
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.services.wanted import message_due
+from deployments.spec.ensemble.document import ensemble_document
 from node.models import Node
 from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse, submit
 

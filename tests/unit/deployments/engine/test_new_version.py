@@ -9,15 +9,15 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
-from deployments.allocation.services.kept import containers_kept
+from deployments.access.open.visits import address_of, allocation_at
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.kept import containers_kept
 from deployments.models import Deployment, WebAddress
-from deployments.open.visits import address_of, allocation_at
-from deployments.quota.services import quota_set
+from deployments.placement.quota.services import quota_set
 from deployments.rules import states
 from deployments.selectors import deployment_get
 from deployments.services.succession import succession_of
-from deployments.volume.unnamed import unnamed_take
+from deployments.storage.volume.unnamed import unnamed_take
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation

@@ -8,10 +8,10 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.document import ensemble_of
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
+from deployments.spec.ensemble.document import ensemble_of
 from tests.unit.deployments import updating, world
 
 

@@ -16,12 +16,12 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.engine.preview import launch_of, next_step_of
 from deployments.given import read_given
+from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.loss import node_beat, not_redeployed
-from deployments.plan.services import plan
-from deployments.price.services import total_of
-from deployments.quota.services import quota_set
+from deployments.placement.plan.services import plan
+from deployments.placement.price.services import total_of
+from deployments.placement.quota.services import quota_set
 from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask

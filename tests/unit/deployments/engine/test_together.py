@@ -9,10 +9,10 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.allocation.services.names import layout_on
-from deployments.change.scale import change_scaled
 from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.names import layout_on
+from deployments.lifecycle.change.scale import change_scaled
 from deployments.models import Allocation, BidRequest, Deployment, Update
 from deployments.rules import states
 from node.outside import OUTSIDE

@@ -11,11 +11,11 @@ from django.db import transaction
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.bids.services.bidding import demand_of
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.preview import next_step_of
 from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.models import Allocation, Deployment, Update
+from deployments.placement.bids.services.bidding import demand_of
 from deployments.rules import states
 from deployments.rules.versions import only
 from node.outside import OUTSIDE

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Allocation
-from deployments.nodes.services.loss import node_beat
+from deployments.placement.bids.rules.request import Requested
 from deployments.remote.services.received_requests import request_answer
 from node.models import Node
 from node.outside import OUTSIDE

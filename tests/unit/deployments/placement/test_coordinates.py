@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.rules.signed import Terms
-from deployments.bids.services.rounds import round_answered
-from deployments.matching import explain
 from deployments.models import BidRequest
+from deployments.placement.bids.rules.signed import Terms
+from deployments.placement.bids.services.rounds import round_answered
+from deployments.placement.matching import explain
 from deployments.placement.services import edges
 from deployments.placement.services.choice import Priced, cheapest_first, light_limits, matched, problem_of
 from node.capability.rules.location import Coordinates
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.bids.test_rounds import able, apart
+from tests.unit.deployments.placement.bids.test_rounds import able, apart
 from tests.unit.deployments.played_site import Provider, known, submitted
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House, house

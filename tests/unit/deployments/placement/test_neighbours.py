@@ -11,10 +11,10 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.engine.fitting import fit_of
 from deployments.models import Allocation, Deployment
+from deployments.placement.queue.services.endings import endings
+from deployments.placement.queue.services.holdings import holdings_on
+from deployments.placement.quota.services import quota_set
 from deployments.placement.services.neighbours import NO_ROOM, PORT, VOLUME
-from deployments.queue.services.endings import endings
-from deployments.queue.services.holdings import holdings_on
-from deployments.quota.services import quota_set
 from node.machine.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE

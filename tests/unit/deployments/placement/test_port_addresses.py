@@ -11,16 +11,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.models import Identity
-from deployments.bids.rules.request import Requested
-from deployments.bids.services.bidding import offers
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble import parse, parse_document
-from deployments.ensemble.document import ensemble_document, ensemble_of, node_document
-from deployments.ensemble.manifest import allocation_manifest
-from deployments.ensemble.parts import addresses_of
-from deployments.ensemble.workload.model import Workload
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.bidding import offers
 from deployments.rules.ports import PortBinding
-from deployments.translate import translate
+from deployments.spec.ensemble import parse, parse_document
+from deployments.spec.ensemble.document import ensemble_document, ensemble_of, node_document
+from deployments.spec.ensemble.manifest import allocation_manifest
+from deployments.spec.ensemble.parts import addresses_of
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.translate import translate
 from node.machine.rules.binding import read_binding, written
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world

@@ -21,7 +21,7 @@ from deployments.engine import admission
 from deployments.engine.advance import deployment_advance
 from deployments.entry.behaviors import site_allocations
 from deployments.models import Allocation, Deployment, Version
-from deployments.quota.services import quota_set, used_by
+from deployments.placement.quota.services import quota_set, used_by
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import PartRequest
 from deployments.rules.paths import path_at

@@ -14,18 +14,18 @@ from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_peer
 from deployments import removal
-from deployments.bids.services.rounds import refusers, request_for
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
 from deployments.entry.behaviors import secrets
-from deployments.files import behaviors as files
-from deployments.files.messages import JobPartsRequest
 from deployments.models import Allocation, BidRequest, Deployment, Part
+from deployments.placement.bids.services.rounds import refusers, request_for
 from deployments.remote.rules.leases import SILENT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from deployments.rules.paths import ensemble_path
-from deployments.secret.messages import AllocationSecretsRequest
+from deployments.storage.files import behaviors as files
+from deployments.storage.files.messages import JobPartsRequest
+from deployments.storage.secret.messages import AllocationSecretsRequest
 from node.actors.registry import Call
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable

@@ -15,17 +15,12 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
-from deployments.bids.rules.request import Requested
-from deployments.bids.rules.signed import answer_read
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
-from deployments.ensemble import parse_document
-from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.parts import part_of
 from deployments.entry.behaviors import sites as behaviors_remote
-from deployments.files.behaviors import allocation_results
-from deployments.files.messages import ResultsRequest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.signed import answer_read
 from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
 from deployments.remote.services.jobs import jobs_due, stop_grace_s
@@ -40,6 +35,11 @@ from deployments.remote.services.reports import (
 from deployments.rules import states
 from deployments.rules.paths import path_at
 from deployments.services.stop import overdue_stop
+from deployments.spec.ensemble import parse_document
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.parts import part_of
+from deployments.storage.files.behaviors import allocation_results
+from deployments.storage.files.messages import ResultsRequest
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
 from node.peers.exclusions import ended_note

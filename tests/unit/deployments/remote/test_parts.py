@@ -12,10 +12,10 @@ from capabilities.models import Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, identity_for_peer
-from deployments.bids.rules.signed import refusal_sign
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
+from deployments.placement.bids.rules.signed import refusal_sign
 from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.rules import states

@@ -9,11 +9,11 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.quota.services import quota_set, used_by
 from deployments.placement.services.neighbours import NO_ROOM, PORT
-from deployments.quota.services import quota_set, used_by
 from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from deployments.rules import states

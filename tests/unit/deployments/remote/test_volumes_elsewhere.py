@@ -14,13 +14,13 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import grant, identity_for_peer
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.models import Deployment, Part
-from deployments.volume.remote import messages
-from deployments.volume.remote.messages import StoredVolume
-from deployments.volume.remote.selectors import demand_stored
-from deployments.volume.remote.services import volume_assign, volumes_compare
-from deployments.volume.removal import volume_delete
+from deployments.spec.ensemble.names import VOLUME as VOLUME_NAME
+from deployments.storage.volume.remote import messages
+from deployments.storage.volume.remote.messages import StoredVolume
+from deployments.storage.volume.remote.selectors import demand_stored
+from deployments.storage.volume.remote.services import volume_assign, volumes_compare
+from deployments.storage.volume.removal import volume_delete
 from node.actors.invocation import invoke
 from node.models import Peer, Volume
 from node.peers.rules.delivery import Unreachable

@@ -12,11 +12,11 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments import removal
-from deployments.allocation.services.kept import containers_kept
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
 from deployments.entry.behaviors import site_allocations
+from deployments.lifecycle.allocation.services.kept import containers_kept
 from deployments.models import Allocation, AllocationSample, Deployment, Job
 from deployments.remote import messages
 from deployments.remote.allocation_messages import UsageRequest

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from capabilities.rules.refusal import Reason
-from deployments.ensemble.model import ResourceSpec
 from deployments.rules.failures import CAUSES, failure_line
 from deployments.rules.reasons import MEMBERS, line, not_placed, sentence, shortage, too_late
+from deployments.spec.ensemble.model import ResourceSpec
 from workers.executors.base import Cause
 
 CPU = {

@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from deployments.bids.rules.request import needed
-from deployments.ensemble import parse, parse_document
-from deployments.ensemble.document import ensemble_document
+from deployments.placement.bids.rules.request import needed
 from deployments.rules.limits import ceiling, furthest_over
+from deployments.spec.ensemble import parse, parse_document
+from deployments.spec.ensemble.document import ensemble_document
 from node.machine.rules.resources import Resources
 from tests.unit.deployments import world
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.bids.rules.sampling import Tally, Wave, answered, begin, entitled, lot, widen
+from deployments.placement.bids.rules.sampling import Tally, Wave, answered, begin, entitled, lot, widen
 
 TEN_THOUSAND = [f"provider-{number}" for number in range(10_000)]
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from django.db import OperationalError
 
-from deployments.allocation.services.health import checked_on
+from deployments.lifecycle.allocation.services.health import checked_on
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.workers.crash.points import REFUSED

@@ -18,14 +18,14 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments import removal
-from deployments.allocation.services.health import checked_on, health_note
-from deployments.allocation.services.names import ARRANGE
-from deployments.allocation.services.waking import SYNC
 from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance
 from deployments.engine.apply import CLEAN_UP
 from deployments.engine.bidding import PREPARE_NETWORK
 from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
+from deployments.lifecycle.allocation.services.health import checked_on, health_note
+from deployments.lifecycle.allocation.services.names import ARRANGE
+from deployments.lifecycle.allocation.services.waking import SYNC
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE, stop_ask

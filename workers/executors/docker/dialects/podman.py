@@ -14,7 +14,7 @@ from typing import Any, Final
 from docker import APIClient
 from docker.errors import APIError
 
-from deployments.formats.archives import BUFFER_BYTES, gathered, opened
+from deployments.spec.formats.archives import BUFFER_BYTES, gathered, opened
 
 # Podman answers these with the status 500.
 STATUSES: Final = {"is already in use": HTTPStatus.CONFLICT, "network not found": HTTPStatus.NOT_FOUND}

@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from deployments.logs.query import LogQuery
-from deployments.logs.text import NUMBERS_OF, Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import NUMBERS_OF, Piece
 from workers.executors.docker.streams import HEADER_BYTES, frames
 from workers.log.files import without_first
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 from docker.auth import resolve_repository_name
 
-from deployments.ensemble.workload.hooks import PreStartHook
-from deployments.ensemble.workload.model import Workload
-from deployments.image.rules import Ran
+from deployments.spec.ensemble.workload.hooks import PreStartHook
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.storage.image.rules import Ran
 from workers.executors.docker.rules.container import PASSING
 from workers.executors.order import ExecutionRequest
 

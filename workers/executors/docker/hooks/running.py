@@ -13,10 +13,10 @@ from typing import Final
 from docker.errors import APIError, NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
-from deployments.secret.rules.masking import Covers
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from deployments.spec.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook
+from deployments.storage.secret.rules.masking import Covers
 from node.machine.rules.quantities import show_bytes
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs

@@ -13,7 +13,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
-from deployments.image.rules import BUILT
+from deployments.storage.image.rules import BUILT
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks
 from workers.executors.docker.images.logins import NOBODY, operators

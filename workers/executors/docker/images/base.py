@@ -17,7 +17,7 @@ from contextlib import suppress
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
-from deployments.image.rules import OWN
+from deployments.storage.image.rules import OWN
 from workers.executors.docker.images.base_files import Layer, busybox_layer, machine_layer
 
 REPOSITORY = OWN

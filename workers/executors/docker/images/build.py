@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.ensemble.workload.model import Workload
-from deployments.image.rules import ALWAYS, Ran, image_of, sources_of
-from deployments.secret.rules.registries import login_for
+from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.storage.image.rules import ALWAYS, Ran, image_of, sources_of
+from deployments.storage.secret.rules.registries import login_for
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Self
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.query import LogQuery
-from deployments.logs.text import Piece
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
 from workers.executors.docker.recording import LOCK, WHOLE, Recording
 from workers.executors.process import logs as files
 from workers.executors.process.shim import Log

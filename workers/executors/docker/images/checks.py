@@ -12,9 +12,9 @@ from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import architecture_of
-from deployments.image.rules import ALWAYS, BUILT, ID, NEVER
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import architecture_of
+from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER
 from node.machine.rules.engines import TAGS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine

@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Collection
 
-from deployments.secret.rules.registries import HUB, registry_of
+from deployments.storage.secret.rules.registries import HUB, registry_of
 from workers.executors.base import Cause, ExecutorError
 from workers.files.web import is_public
 

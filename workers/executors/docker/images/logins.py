@@ -26,7 +26,7 @@ from docker.errors import DockerException
 from docker.utils.config import find_config_file
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.model import Workload
 
 NOT_FOUND: Final = "credentials not found"
 PARTS: Final = ("auths", "credsStore", "credHelpers")

@@ -10,9 +10,9 @@ from typing import Any, Final
 from docker.errors import NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import ARCHITECTURES, architecture_of
-from deployments.image.rules import OWN
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import ARCHITECTURES, architecture_of
+from deployments.storage.image.rules import OWN
 from workers.executors.docker.engine import Engine
 
 # The further architectures that a processor runs.

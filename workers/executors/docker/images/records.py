@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.image.rules import Ran
+from deployments.storage.image.rules import Ran
 from workers.executors.docker.engine import Engine
 from workers.executors.order import ExecutionRequest
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from deployments.ensemble.secrets import build_values
-from deployments.ensemble.workload.build import DOCKERFILE_MAX_BYTES
-from deployments.ensemble.workload.options import HOST, NO_NETWORK
+from deployments.spec.ensemble.secrets import build_values
+from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
+from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.building.copying import copied, with_folder
 from workers.executors.docker.images.building.files import Files

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from deployments.image.rules import ALWAYS, NEVER, Ran, sources_of
+from deployments.storage.image.rules import ALWAYS, NEVER, Ran, sources_of
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall

@@ -22,11 +22,11 @@ from docker.errors import APIError, NotFound
 from capabilities.rules.full_disk import engine_root, free_bytes
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import HOST, NO_NETWORK
-from deployments.formats.archives import END
-from deployments.logs.query import LogQuery
-from deployments.secret.rules.masking import MASK, Covers, stand_ins
+from deployments.access.logs.query import LogQuery
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
+from deployments.spec.formats.archives import END
+from deployments.storage.secret.rules.masking import MASK, Covers, stand_ins
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs

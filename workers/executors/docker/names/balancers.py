@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from docker.errors import APIError, NotFound
 
-from deployments.allocation.rules.names import Balancer
+from deployments.lifecycle.allocation.rules.names import Balancer
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.launch import PORT_TAKEN

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.names import Balancer, Layout, Naming
-from deployments.allocation.rules.readiness import open_ports
-from deployments.ensemble.workload.networks import Attachment, Network
-from deployments.ensemble.workload.options import HOST
+from deployments.lifecycle.allocation.rules.names import Balancer, Layout, Naming
+from deployments.lifecycle.allocation.rules.readiness import open_ports
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.networks import Attachment, Network
+from deployments.spec.ensemble.workload.options import HOST
 from workers.executors.base import LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.balancers import Balancers

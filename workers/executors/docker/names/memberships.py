@@ -14,9 +14,9 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
-from deployments.ensemble.workload.networks import USUAL, Network
-from deployments.subnet.rules.pool import PREFIX
-from deployments.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
+from deployments.access.subnet.rules.pool import PREFIX
+from deployments.access.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
+from deployments.spec.ensemble.workload.networks import USUAL, Network
 from workers.executors.base import Cause, ExecutorError, Membership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.firewall import Firewall

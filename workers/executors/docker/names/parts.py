@@ -9,7 +9,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from deployments.subnet.rules.wire import Share, Value
+from deployments.access.subnet.rules.wire import Share, Value
 from workers.executors.base import Cause, ExecutorError
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from docker.errors import NotFound
 from pydantic import ValidationError
 
-from deployments.subnet.rules.wire import DOMAIN, Name
+from deployments.access.subnet.rules.wire import DOMAIN, Name
 from workers.executors.base import EXECUTOR, LABEL
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.endpoints import Listed

@@ -15,7 +15,7 @@ from typing import Any
 from docker.errors import APIError
 from docker.types import IPAMPool
 
-from deployments.ensemble.workload.networks import Network
+from deployments.spec.ensemble.workload.networks import Network
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.names import routes

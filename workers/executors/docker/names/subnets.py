@@ -17,7 +17,7 @@ from typing import Any
 import psutil
 from docker.errors import APIError, NotFound
 
-from deployments.subnet.rules.pool import PREFIX, private_pool
+from deployments.access.subnet.rules.pool import PREFIX, private_pool
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 

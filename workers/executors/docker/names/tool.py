@@ -12,7 +12,7 @@ from typing import Any, Final
 from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.options import NO_NETWORK
+from deployments.spec.ensemble.workload.options import NO_NETWORK
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import base

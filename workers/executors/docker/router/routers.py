@@ -11,7 +11,7 @@ from typing import Final
 
 from docker.errors import APIError, DockerException
 
-from deployments.subnet.rules.wire import Endpoint, Plan, Report
+from deployments.access.subnet.rules.wire import Endpoint, Plan, Report
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import base

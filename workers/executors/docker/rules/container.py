@@ -17,13 +17,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from deployments.ensemble.names import VARIABLE
-from deployments.ensemble.workload.files import File
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import NO_NETWORK
-from deployments.ensemble.workload.records import json_of
-from deployments.formats.archives import dated, opened
 from deployments.rules.confinement import violations
+from deployments.spec.ensemble.names import VARIABLE
+from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import NO_NETWORK
+from deployments.spec.ensemble.workload.records import json_of
+from deployments.spec.formats.archives import dated, opened
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
 from workers.executors.docker.rules.endpoint import Endpoint, bindings, hostname, names_in
 from workers.executors.docker.rules.healthcheck import OFF

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from typing import Final
 
-from deployments.ensemble import limits
-from deployments.ensemble.names import VARIABLE
+from deployments.spec.ensemble import limits
+from deployments.spec.ensemble.names import VARIABLE
 from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
 
 SCRATCH: Final = "scratch"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from deployments.ensemble.model import KEEP
+from deployments.spec.ensemble.model import KEEP
 
 OFF: Final = {"Test": ["NONE"]}
 SHELL: Final = ("/bin/sh", "-c")

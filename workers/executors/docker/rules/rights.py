@@ -1,6 +1,6 @@
 """The rights of a container on its machine: the set that it begins with, and what the node's owner has allowed.
 
-`deployments.rights.rules` describes the default set and the tight one.
+`deployments.lifecycle.rights.rules` describes the default set and the tight one.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from deployments.ensemble.workload.model import Workload
-from deployments.ensemble.workload.options import HOST
-from deployments.rights.rules import DROPPED
+from deployments.lifecycle.rights.rules import DROPPED
 from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import HOST
 from node.allowance.rules import DEVICES, covers, for_device
 
 ALL: Final = "ALL"

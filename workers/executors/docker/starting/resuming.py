@@ -17,7 +17,7 @@ from typing import Any
 
 from docker.errors import APIError
 
-from deployments.logs.query import LogQuery
+from deployments.access.logs.query import LogQuery
 from node.allowance.rules import DEFAULT_RIGHTS
 from workers.executors.base import EXECUTOR, LABEL, NOTES
 from workers.executors.docker import logs

@@ -18,7 +18,7 @@ from docker.errors import APIError, ImageNotFound, NotFound
 from docker.utils import decode_json_header
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.workload.options import NO_NETWORK
+from deployments.spec.ensemble.workload.options import NO_NETWORK
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.dialects.podman import facts_of

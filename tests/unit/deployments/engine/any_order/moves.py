@@ -76,7 +76,7 @@ class WithData(Network):
         if facts.update is None and facts.running_at and facts.version["db"].redeploy:
             self._afresh.add(facts.round)
             return None
-        # As in `deployments.volume.places`, a volume that is about to begin holds its ensemble node, too.
+        # As in `deployments.storage.volume.places`, a volume that is about to begin holds its ensemble node, too.
         coming = (one for one in facts.primaries.active if one.name == "db")
         return shop.volume.home or next((self.nodes[one.machine.id] for one in coming), None)
 

@@ -10,8 +10,8 @@ from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Flaw, Node, World
 from deployments.engine.plan import Plan
 from deployments.engine.subjects import Instance, Machine
-from deployments.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.rules.versions import Wanted
+from deployments.spec.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 
 COPIES = ("api-1", "api-2", "api-3")
 # The ensemble node of each allocation that a version may have.

@@ -8,8 +8,8 @@ from deployments.engine.facts import Facts
 from deployments.engine.plan import Conclude, OnAllocations
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
-from deployments.ensemble.model import CONTINUE
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
+from deployments.spec.ensemble.model import CONTINUE
 from tests.unit.deployments.engine.any_order.network import COPIES, Step
 from tests.unit.deployments.engine.any_order.rules import has_cause, stopped_by, time_of, wanted_by
 

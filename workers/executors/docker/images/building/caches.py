@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from deployments.formats.bundle import CACHES_VOLUME
+from deployments.spec.formats.bundle import CACHES_VOLUME
 from workers.executors.base import ExecutorError
 from workers.executors.docker import folders as rooted
 from workers.files.removal import remove_folder

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from deployments.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.formats.ignore import Patterns
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.spec.formats.ignore import Patterns
 from workers.executors.docker.images.building.files import Files
 from workers.executors.docker.images.building.layer import Layer, Owner
 from workers.executors.docker.images.building.trees import (

@@ -16,9 +16,9 @@ from typing import Final, Protocol
 import requests
 from docker.errors import NotFound
 
-from deployments.formats.archives import BUFFER_BYTES, opened
-from deployments.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
-from deployments.formats.ignore import Patterns
+from deployments.spec.formats.archives import BUFFER_BYTES, opened
+from deployments.spec.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
+from deployments.spec.formats.ignore import Patterns
 from workers.executors.base import Cause
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine

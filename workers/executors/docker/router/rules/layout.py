@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
-from deployments.subnet.rules.wire import Endpoint, Forward, Member, Plan, Share
+from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Plan, Share
 
 # Within the tunnels, a relaying router has one of these ports for each member.
 RELAY_PORTS: Final = range(1024, 5120)

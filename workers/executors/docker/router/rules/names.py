@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Final
 
-from deployments.subnet.rules.wire import DOMAIN, Name
+from deployments.access.subnet.rules.wire import DOMAIN, Name
 from workers.executors.docker.router.rules.layout import Layout, numbered, within
 
 PORTS: Final = range(5300, 5556)

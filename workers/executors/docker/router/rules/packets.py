@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
-from deployments.subnet.rules.wire import MTU
+from deployments.access.subnet.rules.wire import MTU
 from workers.executors.docker.router.rules.layout import Interface, Layout, within
 from workers.executors.docker.router.rules.names import View
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
-from deployments.subnet.rules.wire import MTU, Endpoint, Link, Name, Way
+from deployments.access.subnet.rules.wire import MTU, Endpoint, Link, Name, Way
 from workers.executors.docker.router.rules import names, packets
 from workers.executors.docker.router.rules.layout import Layout, Peer, within
 

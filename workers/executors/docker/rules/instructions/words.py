@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from deployments.ensemble import limits
+from deployments.spec.ensemble import limits
 
 NESTED_MAX: Final = 50
 # So many steps of matching a pattern count like one inserted character.

@@ -1,0 +1,113 @@
+"""The REST resources of files, which allocations and volumes have in common."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+import time
+from typing import Any
+
+from django.http import HttpResponseBase
+from drf_spectacular.types import OpenApiTypes
+from drf_spectacular.utils import OpenApiParameter, extend_schema
+from rest_framework.decorators import action
+from rest_framework.parsers import BaseParser
+from rest_framework.request import Request
+from rest_framework.response import Response
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.browse.answers import download, shown
+from deployments.access.browse.services import Browsed
+from deployments.rules.browsing import ENTRIES_MAX
+
+PATH = OpenApiParameter("path", str, description="The path of a file or folder; default: `/`.")
+# The names of the actions that `FilesMixin` adds.
+FILES_ACTIONS = ("files", "file_write", "folder_make", "file_delete", "content")
+
+
+class Bytes(BaseParser):
+    """A parser that leaves the body as it is."""
+
+    media_type = "*/*"
+
+    def parse(
+        self, stream: Any, media_type: str | None = None, parser_context: Any = None
+    ) -> dict[str, bytes]:
+        """Return the body as the member `Content`."""
+        return {"Content": stream.read()}
+
+
+class FilesMixin:
+    """Adds `files/` and `files/content/` to the resource of something with files."""
+
+    def files_of(self, request: Request, pk: str) -> Browsed:
+        """Return the files of a row. Raise Refusal if the caller may not work on them."""
+        raise NotImplementedError
+
+    @extend_schema(
+        parameters=[
+            PATH,
+            OpenApiParameter("offset", int, description="Leave out so many entries of a folder."),
+            OpenApiParameter(
+                "limit", int, description=f"Return at most so many entries, up to {ENTRIES_MAX}."
+            ),
+        ],
+        responses=OpenApiTypes.OBJECT,
+    )
+    @action(detail=True, filterset_fields=(), search_fields=(), parser_classes=[Bytes])
+    def files(self, request: Request, pk: str = "") -> Response:
+        """Describe a file, or a folder with its entries: name, type, size, mode, and when it changed."""
+        first, most = (_number(request, name, default) for name, default in (("offset", 0), ("limit", 1_000)))
+        return Response(self.files_of(request, pk).do("look", _path(request), first, min(most, ENTRIES_MAX)))
+
+    @extend_schema(parameters=[PATH], request=OpenApiTypes.BINARY, responses=OpenApiTypes.OBJECT)
+    @files.mapping.put
+    def file_write(self, request: Request, pk: str = "") -> Response:
+        """Write a file of up to 1 MiB. `./dms cp` and the WebSocket of exec take files of any size."""
+        place = self.files_of(request, pk)
+        folder, _, name = _path(request).rpartition("/")
+        if not name:
+            raise Refusal("invalid_request", "`path` must end with the name of the file")
+        data = request.data.get("Content", b"") if isinstance(request.data, dict) else b""
+        info = tarfile.TarInfo(name)
+        info.size, info.mtime = len(data), int(time.time())
+        archive = io.BytesIO()
+        with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
+            tar.addfile(info, io.BytesIO(data))
+        return Response(place.do("unpack", f"{folder}/", data=archive.getvalue()))
+
+    @extend_schema(parameters=[PATH], request=None, responses=OpenApiTypes.OBJECT)
+    @files.mapping.post
+    def folder_make(self, request: Request, pk: str = "") -> Response:
+        """Make a folder."""
+        return Response(self.files_of(request, pk).do("folder", _path(request)))
+
+    @extend_schema(parameters=[PATH], responses={200: OpenApiTypes.OBJECT})
+    @files.mapping.delete
+    def file_delete(self, request: Request, pk: str = "") -> Response:
+        """Delete a file, or a folder with its content."""
+        return Response(self.files_of(request, pk).do("delete", _path(request)))
+
+    @extend_schema(
+        parameters=[
+            PATH,
+            OpenApiParameter("show", bool, description="Send a picture in its own type, for a page."),
+        ],
+        responses={(200, "application/octet-stream", "application/x-tar", "image/*"): OpenApiTypes.BINARY},
+    )
+    @action(detail=True, url_path="files/content", filterset_fields=(), search_fields=())
+    def content(self, request: Request, pk: str = "") -> HttpResponseBase:
+        """Download a file, or a folder as a tar archive."""
+        answer = shown if request.query_params.get("show") else download
+        return answer(self.files_of(request, pk), _path(request))
+
+
+def _path(request: Request) -> str:
+    return str(request.query_params.get("path") or "/")
+
+
+def _number(request: Request, name: str, default: int) -> int:
+    text = str(request.query_params.get(name) or default)
+    if not text.isdecimal() or len(text) > 9:
+        raise Refusal("invalid_request", f"{name} must be a number, not {text[:20]!r}")
+    return int(text)

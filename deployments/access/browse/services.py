@@ -1,0 +1,141 @@
+"""Work on files for one HTTP request. Larger work has a WebSocket with a ticket of `deployments.access.exec`.
+
+Both are exec sessions, so they have the same limits and entries in the audit log.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Generator
+from dataclasses import dataclass
+from typing import Any
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC, exec_ask, exec_begin, exec_end, exec_seen
+from deployments.access.sharing.checks import allocation_refused
+from deployments.models import Allocation, ExecSession
+from deployments.outside import OUTSIDE, Command, Terminal, Unopened
+from deployments.rules.browsing import path_checked
+from deployments.storage.volume.selectors import volume_refused
+from node.models import Volume
+
+Chunks = Generator[bytes, None, None]
+STATUS = {"not_found": 404, "exists": 409, "closed": 409}
+FACTS_MAX_BYTES = 4 << 20
+SEEN_S = 5.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Browsed:
+    """The files of an allocation or of a volume, and who works on them."""
+
+    allocation: Allocation | None = None
+    volume: Volume | None = None
+    identity: Identity
+    source: str
+    remote_addr: str = ""
+
+    def refused(self, identity: Identity) -> Refusal | None:
+        """Return why the identity may not work on these files, or None."""
+        if self.volume is not None:
+            return volume_refused(identity, self.volume.pk)
+        assert self.allocation is not None
+        return allocation_refused(identity, self.allocation.pk, EXEC)
+
+    def do(self, act: str, path: str, *numbers: int, data: bytes = b"") -> dict[str, Any]:
+        """Do work that has no content, and return the facts. `data` is its input. Raise Refusal if it fails."""
+        facts, chunks = self.begin(act, path, *numbers, data=data)
+        for _ in chunks:
+            continue
+        return facts
+
+    def begin(self, act: str, path: str, *numbers: int, data: bytes = b"") -> tuple[dict[str, Any], Chunks]:
+        """Begin work; return the facts and the content, which must be read or closed. Raise Refusal if it fails."""
+        words = (path_checked(path), *map(str, numbers))
+        session, ticket = exec_ask(
+            allocation=self.allocation,
+            volume=self.volume,
+            owner=self.identity,
+            command=Command(argv=words, files=act),
+            source=self.source,
+            remote_addr=self.remote_addr,
+            now=timezone.now(),
+        )
+        exec_begin(ticket, self.identity)
+        try:
+            terminal = self._opened(Command(argv=words, files=act))
+        except Refusal as refusal:
+            exec_end(session, exit_code=None, reason=refusal.code)
+            raise
+        chunks = _chunks(terminal, session)
+        terminal.write(data)
+        terminal.close_input()
+        line = b""
+        while b"\n" not in line:
+            chunk = next(chunks, b"")
+            if not chunk or len(line) > FACTS_MAX_BYTES:
+                chunks.close()
+                raise Refusal("files_failed", "the work on the files ended without an answer", status=502)
+            line += chunk
+        line, _, rest = line.partition(b"\n")
+        facts = _exact(json.loads(line))
+        if error := facts.get("error"):
+            chunks.close()
+            raise Refusal(error["code"], error["detail"], status=STATUS.get(error["code"], 400))
+        return facts, _joined(rest, chunks)
+
+    def _opened(self, command: Command) -> Terminal:
+        if OUTSIDE.terminals is None:
+            raise Refusal("exec_unavailable", "this process cannot reach files", status=503)
+        try:
+            if self.volume is not None:
+                return OUTSIDE.terminals.open_volume(self.volume.pk, command)
+            assert self.allocation is not None
+            return OUTSIDE.terminals.open(self.allocation.pk, command)
+        except Unopened as fault:
+            raise Refusal(fault.code, fault.detail, status=409) from fault
+
+
+def _chunks(terminal: Terminal, session: ExecSession) -> Chunks:
+    """Yield the output, and record the end of the session, also if nobody reads on."""
+    code, count, seen, faults = None, 0, time.monotonic(), b""
+    try:
+        while (piece := terminal.read()) is not None:
+            name, chunk = piece
+            if name == "stderr":
+                faults += chunk[: NUMBERS.exec_command_max_bytes - len(faults)]
+                continue
+            count += len(chunk)
+            yield chunk
+            if time.monotonic() - seen > SEEN_S:
+                seen = time.monotonic()
+                exec_seen(session, bytes_in=0, bytes_out=count, handle="")
+        code = terminal.wait()
+    finally:
+        terminal.close()
+        exec_end(session, exit_code=code, reason="" if code is not None else "closed", bytes_out=count)
+
+
+def _joined(first: bytes, rest: Chunks) -> Chunks:
+    try:
+        if first:
+            yield first
+        yield from rest
+    finally:
+        rest.close()
+
+
+def _exact(facts: dict[str, Any]) -> dict[str, Any]:
+    """Replace what is not UTF-8 in names, and mark these entries: no address can name them."""
+    for one in (facts, *facts.get("entries", ())):
+        for member in ("name", "to"):
+            text = one.get(member, "")
+            shown = text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+            if shown != text:
+                one |= {member: shown, "exact": False}
+    return facts

@@ -1,0 +1,94 @@
+"""The behavior that runs a command inside an allocation. Its response contains the ticket for a WebSocket."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments import outside
+from deployments.access.exec.messages import ExecOptions
+from deployments.access.exec.services import EXEC, exec_ask
+from deployments.models import Allocation
+from deployments.outside import Command
+from deployments.rules import states
+from deployments.rules.browsing import CHANGING
+from deployments.rules.sharing import Level
+from deployments.selectors import allocation_get
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+
+
+class ExecRequest(ExecOptions):
+    """A command for a running allocation. Without a command, a shell is started: bash, or else sh."""
+
+    ensemble_id: str = Field(alias="EnsembleID")
+    allocation_name: str = Field(
+        "",
+        alias="AllocationName",
+        description="Name of the allocation. It may be empty if the deployment has only one.",
+    )
+
+
+class ExecResponse(Message):
+    """`Ticket` lets the caller open the WebSocket at `Path` once, until `ExpiresAt`."""
+
+    ticket: str = Field(alias="Ticket")
+    path: str = Field(alias="Path")
+    expires_at: str = Field(alias="ExpiresAt", description="RFC 3339.")
+    allocation_id: str = Field(alias="AllocationID")
+    allocation_name: str = Field(alias="AllocationName")
+    executor: str = Field(alias="Executor")
+
+
+@behavior(
+    EXEC,
+    request=ExecRequest,
+    response=ExecResponse,
+    changes=True,
+    audit="open a terminal in [{AllocationName:service} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
+def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
+    """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
+    allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
+    if call.source == "peer":
+        raise Refusal(
+            "exec_needs_login",
+            "a terminal needs a WebSocket of this site, which accepts only logins and API tokens of its accounts",
+            status=409,
+            hint=f"{DMS} exec --url URL --token TOKEN",
+        )
+    return exec_ticket(call, allocation, request.run(), "/ws/exec/")
+
+
+def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str) -> ExecResponse:
+    """Issue the ticket for a command inside a running allocation. `door` is the path of the WebSocket."""
+    if outside.OUTSIDE.terminals is None:
+        raise Refusal("exec_unavailable", "this process cannot run commands inside allocations", status=503)
+    reads = command.files and command.files not in CHANGING
+    if allocation.status != Allocation.Status.RUNNING and not (
+        reads and allocation.status in states.ALLOCATION_TERMINAL
+    ):
+        raise Refusal(
+            "allocation_not_running",
+            f"allocation {allocation} is {allocation.status}: a command needs a running allocation",
+            status=409,
+            hint=f"{DMS} show tells why it does not run, and {DMS} logs shows its log",
+        )
+    session, ticket = exec_ask(
+        allocation=allocation,
+        owner=call.invoker,
+        command=command,
+        source=call.source,
+        remote_addr=call.remote_addr,
+        now=call.now,
+    )
+    return ExecResponse(
+        ticket=ticket,
+        path=f"{door}{ticket}/",
+        expires_at=session.expires_at.isoformat(),
+        allocation_id=allocation.public_id,
+        allocation_name=str(allocation),
+        executor=allocation.executor,
+    )

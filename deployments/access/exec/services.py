@@ -1,0 +1,235 @@
+"""Exec sessions in the database: issues their tickets, opens each one once, and records its end in the audit log.
+
+Work on the files of an allocation or a volume is such a session, too.
+"""
+
+from __future__ import annotations
+
+import secrets
+from datetime import datetime, timedelta
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Q, QuerySet
+from django.utils import timezone
+
+from capabilities.models import AuditEntry, Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.supplies import Supply
+from capabilities.services import audit
+from deployments.access.exec.rules import AUDIT_CHARS, ending, printable
+from deployments.access.open.rules import secret_digest
+from deployments.models import Allocation, ExecSession
+from deployments.outside import Command
+from deployments.rules.browsing import CHANGING, told
+from deployments.rules.events import EventKind
+from deployments.services.timeline import announce, record
+from node.machine.rules.instances import public_id
+from node.models import Volume
+
+# The reason of the audit entry about the end of a session begins so.
+ENDED = "ended: "
+EXEC = "/dms/node/allocation/exec"
+SESSIONS = Supply(
+    "terminals and work on files",
+    "exec_sessions_max",
+    "too_many_sessions",
+    "close a terminal, or try again later",
+)
+
+
+def exec_ask(
+    *,
+    allocation: Allocation | None,
+    owner: Identity,
+    command: Command,
+    source: str,
+    remote_addr: str,
+    now: datetime,
+    volume: Volume | None = None,
+) -> tuple[ExecSession, str]:
+    """Create a session in an allocation or a volume, and return it with its ticket. Refusal if too many are open."""
+    ticket = secrets.token_urlsafe(32)
+    with transaction.atomic():
+        _limit_sessions(owner, allocation, now)
+        session = ExecSession.objects.create(
+            allocation=allocation,
+            volume=volume,
+            owner=owner,
+            execution_id=allocation.execution_id if allocation else "",
+            digest=secret_digest(ticket),
+            command=list(command.argv),
+            tty=command.tty,
+            rows=command.rows,
+            columns=command.columns,
+            term=command.term,
+            user=command.user,
+            attach=command.attach,
+            files=command.files,
+            source=source,
+            remote_addr=remote_addr,
+            created_at=now,
+            expires_at=now + timedelta(seconds=NUMBERS.exec_ticket_lifetime_s),
+        )
+        if allocation is not None and (not command.files or command.files in CHANGING):
+            record(
+                allocation.deployment,
+                EventKind.EXEC,
+                _line(command, owner, allocation),
+                allocation=allocation,
+                actor=owner.did,
+                session=session.pk,
+                user=command.user,
+            )
+            announce(allocation.deployment)
+    return session, ticket
+
+
+def _line(command: Command, owner: Identity, allocation: Allocation) -> str:
+    """Return the line of the timeline about a session."""
+    if command.attach:
+        return f"input by {owner} for {allocation}"
+    if command.files:
+        return f"files by {owner} in {allocation}: {told(command.files, printable(command.argv[:1]))}"
+    return f"exec by {owner} in {allocation}: {printable(command.argv)}"
+
+
+def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
+    """Refuse another session if the person has the allowed number or their part already. Unused tickets count, too."""
+    waiting = Q(opened_at=None, expires_at__gt=now)
+    seen = Q(opened_at__isnull=False, seen_at__gt=now - timedelta(seconds=NUMBERS.exec_lost_s))
+    rows = ExecSession.objects.filter(ended_at=None).filter(waiting | seen)
+    own = of_person = rows.filter(owner=owner)
+    if allocation is not None and allocation.owner_id == owner.pk and allocation.deployment.person:
+        # The owner is another site, and each of its people has the allowed number.
+        of_person = own.filter(allocation__deployment__person=allocation.deployment.person)
+    if (count := of_person.count()) >= (limit := NUMBERS.exec_sessions_per_user_max):
+        text = f"{owner} has {count} terminals open, and at most {limit} are allowed"
+        raise Refusal(
+            SESSIONS.code,
+            f"{text} (DMS_EXEC_SESSIONS_PER_USER_MAX)",
+            status=429,
+            hint=SESSIONS.hint,
+            reasons=(Reason("sessions", text, needed="1", available="0"),),
+        )
+    SESSIONS.demand(own=own.count(), used=rows.count())
+
+
+def exec_begin(ticket: str, identity: Identity) -> ExecSession:
+    """Open the session of a ticket. A ticket works once, for a short time, and only for the person who requested it."""
+    now = timezone.now()
+    rows = ExecSession.objects.filter(
+        digest=secret_digest(ticket), owner=identity, opened_at=None, ended_at=None
+    )
+    if rows.filter(expires_at__gt=now).update(opened_at=now, seen_at=now) != 1:
+        raise Refusal(
+            "ticket_spent",
+            "this ticket has been used, has expired or is not yours",
+            status=403,
+            hint=f"{EXEC} issues a new one, valid for {NUMBERS.exec_ticket_lifetime_s:g} s",
+        )
+    return _whole(ExecSession.objects.all()).get(digest=secret_digest(ticket))
+
+
+def _whole(rows: QuerySet[ExecSession]) -> QuerySet[ExecSession]:
+    return rows.select_related("owner", "allocation__deployment", "volume")
+
+
+def exec_site(ticket: str) -> Identity | None:
+    """Return the site to which an unused ticket was issued. Return None for a person's ticket or a used one."""
+    rows = ExecSession.objects.select_related("owner").filter(
+        digest=secret_digest(ticket), source="peer", opened_at=None, ended_at=None
+    )
+    found = rows.first()
+    return found.owner if found else None
+
+
+def command_of(session: ExecSession) -> Command:
+    """Return the command of the session."""
+    return Command(
+        argv=tuple(session.command),
+        tty=session.tty,
+        rows=session.rows,
+        columns=session.columns,
+        term=session.term,
+        user=session.user,
+        attach=session.attach,
+        files=session.files,
+    )
+
+
+def exec_seen(session: ExecSession, *, bytes_in: int, bytes_out: int, handle: str) -> None:
+    """Store the progress of the session and that it is alive."""
+    ExecSession.objects.filter(pk=session.pk, ended_at=None).update(
+        seen_at=timezone.now(), bytes_in=bytes_in, bytes_out=bytes_out, handle=handle
+    )
+
+
+def exec_end(
+    session: ExecSession, *, exit_code: int | None, reason: str = "", bytes_in: int = 0, bytes_out: int = 0
+) -> bool:
+    """Record the end of the session in its row and in the audit log. Return False if that was done already."""
+    now = timezone.now()
+    with transaction.atomic():
+        changed = ExecSession.objects.filter(pk=session.pk, ended_at=None).update(
+            ended_at=now, exit_code=exit_code, reason=reason[:40], bytes_in=bytes_in, bytes_out=bytes_out
+        )
+        if not changed:
+            return False
+        duration_s = (now - (session.opened_at or session.created_at)).total_seconds()
+        # Leaving is an ordinary end of a terminal, but it cuts a transfer or a piped command short.
+        ordinary = exit_code is not None or (reason == "closed" and session.tty)
+        audit(
+            actor=session.owner.did,
+            path=EXEC,
+            outcome=AuditEntry.Outcome.ALLOWED if ordinary else AuditEntry.Outcome.FAILED,
+            reason=f"{ENDED}{ending(exit_code, reason, duration_s)}",
+            source=session.source,
+            remote_addr=session.remote_addr,
+            request={
+                "Session": session.pk,
+                **(
+                    {"Volume": str(session.volume)}
+                    if session.volume
+                    else {"Allocation": public_id(session.allocation_id or "")}
+                ),
+                "Command": _words(session),
+                "User": session.user,
+                "ExitCode": exit_code,
+                "Seconds": round(duration_s, 3),
+                "BytesIn": bytes_in,
+                "BytesOut": bytes_out,
+            },
+        )
+        if session.allocation is not None and not session.files:
+            announce(session.allocation.deployment)
+    return True
+
+
+def _words(session: ExecSession) -> str:
+    if session.attach:
+        return "(input)"
+    if session.files:
+        return told(session.files, printable(session.command[:1], AUDIT_CHARS))
+    return printable(session.command, AUDIT_CHARS)
+
+
+def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:
+    """Return the open sessions whose process has died, in allocations and volumes of this node or on other sites."""
+    elsewhere = Q(allocation__isnull=False) & ~Q(allocation__node__site="")
+    elsewhere |= Q(volume__isnull=False) & ~Q(volume__node__site="")
+    rows = ExecSession.objects.filter(
+        Q(allocation__node=node_id) | Q(volume__node=node_id) | elsewhere,
+        opened_at__isnull=False,
+        ended_at=None,
+        seen_at__lt=now - timedelta(seconds=NUMBERS.exec_lost_s),
+    )
+    return list(_whole(rows))
+
+
+def execs_forget(now: datetime) -> int:
+    """Delete tickets that were never used and sessions that ended long ago."""
+    old = Q(ended_at__lt=now - timedelta(seconds=NUMBERS.event_retention_s))
+    unused = Q(opened_at=None, expires_at__lt=now - timedelta(seconds=NUMBERS.exec_lost_s))
+    return ExecSession.objects.filter(old | unused).delete()[0]

@@ -1,0 +1,180 @@
+"""The behaviors that let people connect to a port of an allocation, and publish it."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Literal
+
+from pydantic import Field
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import sees_all
+from deployments.access.open.publishing import domain_set, publish
+from deployments.access.open.routes import allocation_meant, route_of
+from deployments.access.open.rules import PUBLISH
+from deployments.access.open.selectors import access_at
+from deployments.access.open.services import OPEN, Ticket, not_running
+from deployments.access.open.visits import address_of
+from deployments.models import Access, Allocation
+from deployments.rules.events import EventKind
+from deployments.rules.sharing import Level
+from deployments.selectors import deployment_get
+from deployments.services.timeline import record
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+from node.site.selectors import apps_domain
+
+
+class PortNamed(Message):
+    """A port of an allocation."""
+
+    ensemble_id: str = Field(alias="EnsembleID")
+    allocation_name: str = Field(
+        "",
+        alias="AllocationName",
+        description="Name of the allocation or service. It may be empty if the deployment has only one.",
+    )
+    port: int = Field(alias="Port", ge=1, le=65_535, description="The port inside the allocation.")
+
+
+class OpenRequest(PortNamed):
+    """A TCP port of a running allocation."""
+
+    web: bool = Field(False, alias="Web", description="Also give the port a name for web addresses.")
+
+
+class OpenResponse(Message):
+    """`Path` is a WebSocket for one connection to the port. It may be opened as often as needed for `LifetimeS`."""
+
+    ticket: str = Field(alias="Ticket")
+    path: str = Field(alias="Path")
+    lifetime_s: float = Field(alias="LifetimeS")
+    allocation_id: str = Field(alias="AllocationID")
+    allocation_name: str = Field(alias="AllocationName")
+    web_name: str = Field(
+        "", alias="WebName", description="With `Web`: the name of the port, which stays for the next version."
+    )
+    web_domain: str = Field(
+        "",
+        alias="WebDomain",
+        description="With `Web`: the name is below this domain; empty if there is none.",
+    )
+
+
+@behavior(
+    OPEN,
+    request=OpenRequest,
+    response=OpenResponse,
+    changes=True,
+    audit="connect to [{AllocationName:service} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
+def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
+    """Connect to a TCP port of a running allocation. The response contains a ticket for WebSockets that carry bytes."""
+    deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
+    allocation, name = allocation_meant(deployment, request.allocation_name)
+    if call.source == "peer":
+        raise Refusal(
+            "open_needs_login",
+            "a connection needs a WebSocket of this site, which accepts only logins and API tokens of its accounts",
+            status=409,
+            hint=f"{DMS} forward --url URL --token TOKEN",
+        )
+    answer = open_ticket(call, allocation, request.port, "/ws/port/", name)
+    if request.web:
+        answer.web_name = address_of(allocation, request.port).name
+        answer.web_domain = apps_domain()
+    return answer
+
+
+def open_ticket(call: Call, allocation: Allocation, port: int, door: str, service: str = "") -> OpenResponse:
+    """Issue a ticket for a port of an allocation that runs or is being replaced. `door` is the socket's path."""
+    runs = allocation.status == Allocation.Status.RUNNING
+    if not (runs or (service and route_of(allocation.deployment_id, service).changing)):
+        raise not_running(allocation)
+    ticket = Ticket(call.invoker.pk, allocation.pk, port, call.source == "peer", service).text()
+    return OpenResponse(
+        ticket=ticket,
+        path=f"{door}{ticket}/" if call.source != "peer" else door,
+        lifetime_s=NUMBERS.open_ticket_lifetime_s,
+        allocation_id=allocation.public_id,
+        allocation_name=f"{allocation.ensemble_node}.{service or allocation.name}",
+    )
+
+
+class PublishRequest(PortNamed):
+    """A port of an allocation, and who may open it in a browser. Members that are left out stay as they are."""
+
+    access: Literal["login", "link", "everybody"] | None = Field(
+        None,
+        alias="Access",
+        description="The people who may open it: those who may see the deployment, anybody with a link, or everybody.",
+    )
+    link_for_s: float = Field(
+        7 * 86_400.0, alias="LinkForS", gt=0, le=366 * 86_400.0, description="How long a new link is valid."
+    )
+    domain: str | None = Field(
+        None,
+        alias="Domain",
+        description="A host name of its own, whose DNS record leads to this site; empty removes it.",
+    )
+
+
+class PublishResponse(Message):
+    """The access to a port, and its names. `Path` follows the host name; for a new link it contains the secret."""
+
+    access: str = Field(alias="Access")
+    link_ends_at: str = Field("", alias="LinkEndsAt")
+    path: str = Field("/", alias="Path")
+    web_name: str = Field(alias="WebName")
+    web_domain: str = Field("", alias="WebDomain")
+    domain: str = Field("", alias="Domain")
+
+
+@behavior(
+    PUBLISH,
+    request=PublishRequest,
+    response=PublishResponse,
+    changes=True,
+    audit="choose who may open [port {Port} of ]{EnsembleID:deployment}",
+    share=Level.MANAGE,
+)
+def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
+    """Choose who may open a port in a browser, and give it a domain. Only operators set domains."""
+    deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
+    allocation, _ = allocation_meant(deployment, request.allocation_name)
+    if request.domain is not None and not sees_all(call.invoker):
+        raise Refusal(
+            "not_authorized",
+            "only operators of this site give services a domain",
+            status=403,
+            hint=f"ask an operator for: {DMS} publish {deployment.pk[:8]} {request.port} --domain NAME",
+        )
+    address = address_of(allocation, request.port)
+    path = "/"
+    if request.domain is not None:
+        domain_set(address, request.domain)
+    if request.access is not None:
+        ends_at = call.now + timedelta(seconds=request.link_for_s)
+        link = publish(address, deployment, request.access, by=call.invoker, link_ends_at=ends_at)
+        path = f"/.dms/enter?link={link}" if link else path
+        record(
+            deployment,
+            EventKind.PUBLISH,
+            f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {address.allocation}",
+            allocation=allocation,
+            actor=call.invoker.did,
+        )
+    access = access_at(address, deployment.pk)
+    return PublishResponse(
+        access=access,
+        link_ends_at=address.link_ends_at.isoformat()
+        if address.link_ends_at and access == Access.LINK
+        else "",
+        path=path,
+        web_name=address.name,
+        web_domain=apps_domain(),
+        domain=address.domain or "",
+    )

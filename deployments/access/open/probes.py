@@ -1,0 +1,134 @@
+"""Finds out which ports of running allocations speak HTTP, so that pages offer to open them.
+
+A probe asks each port that the image or the ensemble names, once for each attempt. While the port gives no answer, the
+probe asks again for some minutes. After that, the next request for the page starts a new probe. All probes run in one
+event loop of a thread of their own. A page shows what is known, and changes when there is more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterable
+from contextlib import closing, suppress
+
+from django.core.cache import cache
+
+from capabilities.connections import disconnect
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.times import DAY_S
+from deployments.models import Allocation
+from deployments.outside import OUTSIDE, Unopened
+from deployments.spec.ensemble.model import AllocationType
+from node.pages.live import changed
+
+# Servers of other protocols write an error about a request in HTTP, or even a warning about an attack.
+NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 8443, 9092, 9042, 11211, 27017))
+ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
+SAYS = b"HTTP/"
+# Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
+TRANSIENT = frozenset(("port_closed", "only_loopback", "no_answer", "unreachable", "node_away"))
+KNOWN_S = 7 * DAY_S
+# One process asks a port. If it is killed, another may begin after so long.
+ASKING, ASKING_S = "asking", 30
+
+
+class Answer(asyncio.Protocol):
+    """Sends the question, and keeps the beginning of the answer."""
+
+    def __init__(self) -> None:
+        self.begins: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._data = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+        transport.write(ASK)  # type: ignore[attr-defined]
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+        if len(self._data) >= len(SAYS):
+            self._finish()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._finish()
+
+    def _finish(self) -> None:
+        if not self.begins.done():
+            self.begins.set_result(self._data)
+        self._transport.close()
+
+
+class Probes:
+    """The loop in which this process probes. The results are in the cache, so that all processes show the same."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def http_ports(self, allocations: Iterable[Allocation]) -> dict[str, list[int]]:
+        """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others."""
+        rows = [
+            row
+            for row in allocations
+            if row.status == Allocation.Status.RUNNING and row.type == AllocationType.SERVICE
+        ]
+        ports = {
+            f"probe:{row.pk}:{row.execution_id}:{port}": (row, port)
+            for row in rows
+            for port in map(int, row.exposed.split())
+            if port not in NEVER_HTTP
+        }
+        known = cache.get_many(ports) if ports else {}
+        found: dict[str, list[int]] = {row.pk: [] for row in rows}
+        for key, (row, port) in ports.items():
+            if known.get(key) is True:
+                found[row.pk].append(port)
+            elif key not in known and cache.add(key, ASKING, ASKING_S):
+                asyncio.run_coroutine_threadsafe(_ask(key, row, port), self._running_loop())
+        return found
+
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
+        with self._lock:
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+                threading.Thread(target=self._loop.run_forever, name="port-probes", daemon=True).start()
+            return self._loop
+
+
+async def _ask(key: str, row: Allocation, port: int) -> None:
+    pause_s = 0.5
+    try:
+        async with asyncio.timeout(NUMBERS.probe_s):
+            while (speaks := await _speaks_http(row.pk, port)) is None:
+                await asyncio.to_thread(cache.touch, key, ASKING_S)
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, 10.0)
+    except TimeoutError:
+        await asyncio.to_thread(cache.delete, key)
+        return
+    await asyncio.to_thread(cache.set, key, speaks, KNOWN_S)
+    if speaks:
+        await asyncio.to_thread(_announce, row.deployment_id)
+
+
+def _announce(deployment: str) -> None:
+    changed(f"deployment.{deployment}")
+    disconnect()
+
+
+async def _speaks_http(allocation: str, port: int) -> bool | None:
+    """Say whether the port speaks HTTP; None if it gave no answer. Many servers listen while they still load."""
+    if OUTSIDE.connections is None:
+        return False
+    try:
+        transport, answer = await OUTSIDE.connections.open(allocation, port, Answer)
+    except Unopened as fault:
+        return None if fault.code in TRANSIENT else False
+    assert isinstance(answer, Answer)
+    with closing(transport), suppress(TimeoutError):
+        async with asyncio.timeout(NUMBERS.probe_answer_s):
+            return (await answer.begins).startswith(SAYS)
+    return None
+
+
+PROBES = Probes()

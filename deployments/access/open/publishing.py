@@ -1,0 +1,184 @@
+"""Publishes a web address: to everybody, or to anybody with a link. It can also get a host name of its own.
+
+Visitors without a login act with the right of the address's owner, so a published service closes when that right ends.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import datetime, timedelta
+
+from django.db import IntegrityError, transaction
+from django.db.models import Exists, OuterRef, Q
+
+from capabilities.models import Identity
+from capabilities.rules.hosts import loopback
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.rules import PUBLISH, domain_named, public_words, secret_digest
+from deployments.access.open.selectors import Publication, addresses, is_public
+from deployments.access.open.token.services import tokens_revoke
+from deployments.access.sharing.teams import rights_changed
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import Access, Deployment, ServiceToken, Version, WebAddress
+from deployments.rules.events import EventKind
+from deployments.selectors import lacks_on
+from deployments.services.timeline import announce, record
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.manifest import manifest_key
+from deployments.spec.ensemble.model import Ensemble
+from node.site.selectors import apps_domain, own_hosts
+
+
+def publish(
+    address: WebAddress, deployment: Deployment, access: str, *, by: Identity, link_ends_at: datetime | None
+) -> str:
+    """Set who may open the deployment at the address. For `link`, return the secret of a new link; former links end."""
+    link = secrets.token_urlsafe(32) if access == Access.LINK else ""
+    address.access, address.link_digest = access, secret_digest(link) if link else ""
+    address.link_ends_at = link_ends_at if link else None
+    address.deployment, address.published_by = (None, None) if access == Access.LOGIN else (deployment, by)
+    address.save(update_fields=["access", "link_digest", "link_ends_at", "deployment", "published_by"])
+    rights_changed(Identity.objects.filter(pk=address.owner_id))
+    announce(deployment)
+    return link
+
+
+def open_to_all(address: WebAddress, deployment_id: str | None, link: str, now: datetime) -> bool:
+    """Say whether a visitor without a login may open the deployment, perhaps with the secret of a link."""
+    if address.deployment_id != deployment_id or not is_public(address, now):
+        return False
+    return address.access == Access.EVERYBODY or hmac.compare_digest(secret_digest(link), address.link_digest)
+
+
+def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
+    """Move the publications and service tokens of the former version to a new deployment, and say so on its timeline.
+
+    The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
+    A second copy stays private, and so does a deployment that only uses the name of an old one again.
+    A publication keeps its publisher, who must be allowed to publish the new deployment, too.
+    """
+    if not WebAddress.objects.filter(owner=new.owner, deployment_name=new.name).exists():
+        return
+    lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
+
+    def succeeds(old: Deployment) -> bool:
+        return replaces or (old.completed_at > lately if old.completed_at else old.stopping)
+
+    tokens = ServiceToken.objects.filter(
+        address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now
+    )
+    names = _labels(ensemble)
+    former = tokens.exclude(deployment=new).select_related("address", "deployment")
+    if moved := [one.pk for one in former if one.address.service in names and succeeds(one.deployment)]:
+        ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
+        record(new, EventKind.NOTICE, "the service tokens of the former version now open this one")
+    for address, old, publisher in _of_former_versions(new, ensemble, now):
+        private = f"port {address.port} of {address.allocation} is not public"
+        if not succeeds(old):
+            record(new, EventKind.NOTICE, f"{private}; that of {old} is")
+        elif lacks_on(publisher, new, PUBLISH):
+            record(
+                new,
+                EventKind.NOTICE,
+                f"{private}: {publisher} published the former version, and may not publish this one",
+            )
+        else:
+            WebAddress.objects.filter(pk=address.pk).update(deployment=new)
+            words = public_words(address.allocation, address.port, address.link_ends_at)
+            record(new, EventKind.NOTICE, f"public, as the former version was: {words}", public=True)
+
+
+def publications_coming(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
+    """Return the publications that will move to a deployment when its predecessors have ended."""
+    inherited = _of_former_versions(new, ensemble, now) if new.predecessors else ()
+    return [Publication.at(address) for address, _, by in inherited if not lacks_on(by, new, PUBLISH)]
+
+
+def _of_former_versions(
+    new: Deployment, ensemble: Ensemble, now: datetime
+) -> Iterator[tuple[WebAddress, Deployment, Identity]]:
+    """Yield the public addresses of its name that fit the ensemble, each with its deployment and its publisher."""
+    names = _labels(ensemble)
+    rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
+    for address in rows.exclude(deployment=new):
+        old, publisher = address.deployment, address.published_by
+        if old and publisher and address.service in names and is_public(address, now):
+            yield address, old, publisher
+
+
+def _labels(ensemble: Ensemble) -> dict[str, str]:
+    """Return `node.name` for the names of all allocations and services. A service is where its first copy is."""
+    found: dict[str, str] = {}
+    for node in ensemble.nodes.values():
+        for name in node.allocations:
+            for called in (name, ensemble.allocations[name].service):
+                found.setdefault(called, manifest_key(node.name, called))
+    return found
+
+
+def publications_follow(deployment: Deployment) -> None:
+    """End the publications and tokens of the services that a deployment has dropped; one with 0 replicas keeps them.
+
+    Otherwise a later service of the same name would be open at once.
+    """
+    labels = _labels(ensemble_in(deployment.version_id))
+    tokens = ServiceToken.objects.filter(deployment=deployment)
+    for address in addresses().filter(Q(deployment=deployment) | Q(pk__in=tokens.values("address"))):
+        if label := labels.get(address.service):
+            if label != address.allocation:
+                with suppress(IntegrityError), transaction.atomic():  # it may have had that name before
+                    WebAddress.objects.filter(pk=address.pk).update(allocation=label)
+            continue
+        written = parse(
+            Version.objects.values_list("source", flat=True).get(pk=deployment.version_id)
+        ).written
+        if written is not None and address.service in written.allocations:
+            continue
+        tokens_revoke(tokens.filter(address=address))
+        if address.deployment_id == deployment.pk:
+            publish(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
+            text = f"port {address.port} of {address.allocation} is no longer public: the service is gone"
+            record(deployment, EventKind.PUBLISH, text)
+
+
+def publications_end(deleted: Iterable[Deployment]) -> None:
+    """End the publications and tokens of deleted deployments. A domain goes with the last one of its name."""
+    rows = list(deleted)
+    tokens_revoke(ServiceToken.objects.filter(deployment__in=rows))
+    WebAddress.objects.filter(deployment__in=rows).update(
+        access=Access.LOGIN, link_digest="", link_ends_at=None, deployment=None, published_by=None
+    )
+    left = Deployment.objects.filter(
+        owner=OuterRef("owner"), name=OuterRef("deployment_name"), delete_wanted=False
+    )
+    named = WebAddress.objects.filter(domain__isnull=False, owner__in={row.owner_id for row in rows})
+    named.filter(Q(only__in=[row.pk for row in rows]) | ~Exists(left)).update(domain=None)
+
+
+def domain_set(address: WebAddress, domain: str) -> None:
+    """Give the address a host name of its own, or take it away; Refusal if the name is not free."""
+    name = domain_named(domain) if domain else None
+    below = (f".{apps_domain() or 'localhost'}", ".localhost")
+    if name is not None and (name in own_hosts() or loopback(name) or f".{name}".endswith(below)):
+        raise Refusal(
+            "domain_taken",
+            f"{name} belongs to the site itself",
+            status=409,
+            hint="give a name that leads to this site and that it does not use",
+        )
+    address.domain = name
+    try:
+        with transaction.atomic():
+            address.save(update_fields=["domain"])
+    except IntegrityError:
+        raise Refusal("domain_taken", f"{name} is the domain of another service", status=409) from None
+
+
+def domains() -> dict[str, str]:
+    """Return the names of the addresses that have a domain, by domain."""
+    rows = WebAddress.objects.exclude(domain=None).values_list("domain", "name")
+    return {domain: name for domain, name in rows if domain}

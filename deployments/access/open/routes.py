@@ -1,0 +1,118 @@
+"""Finds the instances to which the name of a service leads at the moment: its copies that are ready."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass, field
+
+from django.db.models import Exists, OuterRef, Q
+
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import DOCUMENTS, Allocation, Deployment, Part
+from deployments.rules import states
+from deployments.rules.states import Desired, HealthState
+from deployments.selectors import allocation_of
+from deployments.spec.ensemble.copies import services_of
+from node.selectors import local_ids
+
+_LEAVING = (Desired.STOP, Desired.RETIRE)
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A running instance. `attempt` changes when it restarts; its `name` lasts when it is replaced."""
+
+    key: str
+    attempt: str
+    name: str
+    ready: bool = field(compare=False)
+    far: bool = field(default=False, compare=False)  # on another machine
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The copies that take connections: those that are ready, and without any, those that run.
+
+    `changing`: an instance is being replaced, so it pays to wait. `why` says why there are no copies.
+    """
+
+    copies: tuple[Copy, ...] = ()
+    changing: bool = False
+    why: str = ""
+
+    def refusal(self) -> Refusal:
+        """Return the refusal for a route without copies."""
+        return Refusal("allocation_not_running", self.why, status=409)
+
+
+def route_of(deployment_id: str, name: str) -> Route:
+    """Return the route of a service, or of the one copy with this name."""
+    deployment = Deployment.objects.defer(*DOCUMENTS).filter(pk=deployment_id).first()
+    if deployment is None:
+        return Route(why="the deployment no longer exists")
+    lost = Part.objects.filter(deployment=deployment, site=OuterRef("node__site"), lost_at__isnull=False)
+    instances = deployment.instances.filter(named(deployment, name))
+    rows = list(
+        instances.filter(Q(current=True) | ~Q(status__in=states.ALLOCATION_TERMINAL))
+        .annotate(lost=Q(Exists(lost)) | Q(node__lost_at__isnull=False), far=~Q(node=local_ids()[0]))
+        .order_by("name")
+        .only("name", "ensemble_node", "execution_id", "current", "desired", "status", "health", "up_at")
+    )
+    running = [
+        Copy(row.pk, row.execution_id, row.name, _works(row) and not row.lost, row.far)
+        for row in rows
+        if row.current and row.status == Allocation.Status.RUNNING and row.desired not in _LEAVING
+    ]
+    copies = [copy for copy in running if copy.ready] or running
+    updating = deployment.update_id is not None or deployment.status == states.UPDATING
+    changing = not deployment.stopping and any(_in_transit(row, updating=updating) for row in rows)
+    first = next((row for row in rows if row.current), None)
+    if first is None:
+        return Route((), changing, f"{deployment.name} has no copy of {name}")
+    doing = "stopping" if first.status == Allocation.Status.RUNNING else first.status
+    return Route(tuple(copies), changing, "" if copies else f"allocation {first} is {doing}")
+
+
+def _works(row: Allocation) -> bool:
+    return row.up_at is not None and row.health in (HealthState.NONE, HealthState.HEALTHY)
+
+
+def _in_transit(row: Allocation, *, updating: bool) -> bool:
+    """Say whether an instance makes way for another one, or is on its way up to take over."""
+    if not row.current:  # another site may follow some moments after the end of the update
+        return updating or row.desired != Desired.STANDBY
+    starts = row.desired != Desired.STOP and row.status not in states.ALLOCATION_TERMINAL
+    return updating and (row.desired == Desired.RETIRE or (starts and row.up_at is None))
+
+
+def named(deployment: Deployment, name: str) -> Q:
+    """Return the condition for the instances of a service. Copies that the wanted version drops get nothing new."""
+    specs = ensemble_in(deployment.version_id).allocations.values()
+    copies = [spec.name for spec in specs if spec.service == name]
+    return Q(name__in=copies) if copies else Q(name=name) | Q(spec__copy_of=name)
+
+
+def service_of(allocation: Allocation) -> str:
+    """Return the name of the service of which an instance is a copy, or else its own."""
+    for version in (allocation.deployment.version_id, allocation.version_id):
+        if spec := ensemble_in(version).allocations.get(allocation.name):
+            return spec.service
+    return allocation.name
+
+
+def allocation_meant(deployment: Deployment, name: str) -> tuple[Allocation, str]:
+    """Return the allocation of a name, and the name of its route. For a service it is any copy that is ready.
+
+    An empty name means the only service.
+    """
+    services = services_of(ensemble_in(deployment.version_id))
+    service = name.rpartition(".")[2] if name or len(services) > 1 else next(iter(services), "")
+    if any(spec.copy_of for spec in services.get(service, ())):
+        rows = deployment.allocations.filter(named(deployment, service))
+        if copies := route_of(deployment.pk, service).copies:
+            rows = deployment.instances.filter(pk=secrets.choice(copies).key)
+        if found := rows.first():
+            return found, service
+    found = allocation_of(deployment, name)
+    return found, found.name

@@ -1,0 +1,90 @@
+"""Reads what is open to people without a login.
+
+A publication belongs to one deployment. It counts while that deployment exists and its publisher may publish it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from capabilities.paging import under
+from capabilities.services import authorize
+from deployments.access.open.rules import PUBLISH, public_words
+from deployments.models import DOCUMENTS, Access, WebAddress
+from deployments.selectors import lacks_on
+
+
+@dataclass(frozen=True, slots=True)
+class Publication:
+    """A port that people open without a login. `name` is the first part of its host name."""
+
+    allocation: str
+    port: int
+    access: str
+    name: str
+    domain: str
+    link_ends_at: datetime | None
+
+    @classmethod
+    def at(cls, row: WebAddress) -> Publication:
+        """Return the publication at an address."""
+        return cls(row.allocation, row.port, row.access, row.name, row.domain or "", row.link_ends_at)
+
+    @property
+    def words(self) -> str:
+        """The sentence that people see about it."""
+        return public_words(self.allocation, self.port, self.link_ends_at)
+
+    def document(self) -> dict[str, Any]:
+        """Return it as a JSON object."""
+        return {
+            "allocation": self.allocation,
+            "port": self.port,
+            "access": self.access,
+            "web_name": self.name,
+            "domain": self.domain,
+            "link_ends_at": self.link_ends_at and self.link_ends_at.isoformat(),
+            "words": self.words,
+        }
+
+
+def addresses() -> QuerySet[WebAddress]:
+    """Return the web addresses with the rows that `access_at` reads."""
+    rows = WebAddress.objects.select_related("owner", "published_by", "deployment")
+    return rows.defer(*under("deployment", DOCUMENTS))
+
+
+def access_at(address: WebAddress, deployment_id: str | None) -> str:
+    """Return who may open this deployment at the address."""
+    published, publisher = address.deployment, address.published_by
+    if published is None or publisher is None or published.pk != deployment_id or published.delete_wanted:
+        return Access.LOGIN
+    may = authorize(publisher, PUBLISH).allowed and not lacks_on(publisher, published, PUBLISH)
+    return address.access if may else Access.LOGIN
+
+
+def is_public(address: WebAddress, now: datetime) -> bool:
+    """Say whether somebody without a login can open the deployment that was published at the address."""
+    expired = address.link_ends_at is not None and address.link_ends_at <= now
+    return not expired and access_at(address, address.deployment_id) != Access.LOGIN
+
+
+def publications(deployment_ids: Iterable[str]) -> dict[str, list[Publication]]:
+    """Return the publications of those deployments that have any."""
+    found: dict[str, list[Publication]] = {}
+    now = timezone.now()
+    for row in addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port"):
+        if is_public(row, now):
+            found.setdefault(str(row.deployment_id), []).append(Publication.at(row))
+    return found
+
+
+def publications_of(deployment_id: str) -> list[Publication]:
+    """Return the publications of one deployment."""
+    return publications([deployment_id]).get(deployment_id, [])

@@ -1,0 +1,16 @@
+"""The behavior that describes a deployment's private network."""
+
+from __future__ import annotations
+
+from deployments.access.subnet.clients.behaviors import ClientsRequest
+from deployments.access.subnet.clients.rules import NETWORK
+from deployments.access.subnet.overview import NetworkOverview, overview_of
+from deployments.rules.sharing import Level
+from deployments.selectors import deployment_get
+from node.actors.registry import Call, behavior
+
+
+@behavior(NETWORK, request=ClientsRequest, response=NetworkOverview, share=Level.SEE)
+def deployment_network(call: Call, request: ClientsRequest) -> NetworkOverview:
+    """Describe the private network of a deployment: its names, its machines, and the ways between them."""
+    return overview_of(deployment_get(call.invoker, request.id, to=call.path))

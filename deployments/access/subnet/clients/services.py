@@ -1,0 +1,135 @@
+"""Connects computers to a private network, and disconnects them when the right of their person ends."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import scope_of
+from deployments.access.open.services import OPEN
+from deployments.access.sharing.checks import capability_refused
+from deployments.access.subnet.clients.rules import CLIENT
+from deployments.access.subnet.services import replan
+from deployments.models import Deployment, Subnet, SubnetClient
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.selectors import lacks_on, visible_to
+from deployments.services.timeline import announce, begun_at, record
+
+# Each client takes an address in every network, and a place in the plan that all machines get.
+OF_A_PERSON_MAX: Final = 8
+OF_A_DEPLOYMENT_MAX: Final = 64
+
+
+def client_create(
+    deployment: Deployment, *, by: Identity, public_key: str, name: str, for_s: float | None, now: datetime
+) -> SubnetClient:
+    """Add a computer to the network. It cannot outlast the API token of `by`."""
+    expires_at = _end_of(by, for_s, now)
+    with transaction.atomic():
+        deployment = _locked(deployment.pk) or deployment
+        if refusal := network_refused(deployment):
+            raise refusal
+        _demand_room(deployment, by, public_key)
+        row = SubnetClient.objects.create(
+            deployment=deployment,
+            identity=by,
+            name=name,
+            public_key=public_key,
+            created_at=now,
+            expires_at=expires_at,
+        )
+        _changed(deployment, f"{by} connected the computer {row} to the private network", by.did)
+    return row
+
+
+def client_end(row: SubnetClient, *, why: str, actor: str = "") -> None:
+    """Take a computer out of the network. Its router then forgets the key."""
+    with transaction.atomic():
+        deployment = _locked(row.deployment_id)
+        if deployment and SubnetClient.objects.filter(pk=row.pk).delete()[0]:
+            _changed(deployment, f"the computer {row} of {row.identity} is disconnected: {why}", actor)
+
+
+def clients_review(now: datetime) -> None:
+    """Disconnect the computers that may not stay. A right can end without any write, so this runs periodically."""
+    lacking: dict[tuple[int, str], bool] = {}
+    for row in SubnetClient.objects.select_related("identity__user", "deployment__owner"):
+        person, deployment = row.identity, row.deployment
+        if (person.pk, deployment.pk) not in lacking:
+            lacking[person.pk, deployment.pk] = not _may_use(person, deployment)
+        if deployment.status in states.TERMINAL or row.created_at < begun_at(deployment):
+            client_end(row, why="the deployment has ended")
+        elif row.expires_at and row.expires_at <= now:
+            client_end(row, why="its time is over")
+        elif lacking[person.pk, deployment.pk]:
+            client_end(row, why=f"{person} may no longer use the deployment")
+
+
+def _may_use(person: Identity, deployment: Deployment) -> bool:
+    if person.user is not None and not person.user.is_active:
+        return False
+    if capability_refused(person, OPEN) or not visible_to(person).filter(pk=deployment.pk).exists():
+        return False
+    return not lacks_on(person, deployment, f"{CLIENT}/new")
+
+
+def _locked(deployment_id: str) -> Deployment | None:
+    return Deployment.objects.select_for_update(of=("self",), no_key=True).filter(pk=deployment_id).first()
+
+
+def _changed(deployment: Deployment, text: str, actor: str) -> None:
+    record(deployment, EventKind.NOTICE, text, actor=actor)
+    replan(deployment)
+    announce(deployment)
+
+
+def _end_of(person: Identity, for_s: float | None, now: datetime) -> datetime | None:
+    scope = scope_of(person)
+    latest = scope.until if scope else None
+    if for_s is None:
+        return latest
+    wanted = now + timedelta(seconds=for_s)
+    if latest and wanted > latest:
+        text = f"a computer that this API token connects must leave by {latest:%Y-%m-%d %H:%M} UTC"
+        raise Refusal("not_authorized", text, status=403, hint="ask for a shorter time")
+    return wanted
+
+
+def network_refused(deployment: Deployment) -> Refusal | None:
+    """Return why no router could let a computer in, or None."""
+    if deployment.site:
+        text = f"{deployment.name} is a job of another site, which decides who joins its network"
+        return Refusal("no_network", text, status=409, hint="connect at the site that has deployed it")
+    if deployment.status in states.TERMINAL or deployment.stopping or not deployment.launched:
+        text = f"{deployment.name} does not run, so it has no private network"
+        hint = f"connect while it runs; {DMS} show {deployment.pk[:8]} tells its state"
+        return Refusal("no_network", text, status=409, hint=hint)
+    if not deployment.orchestrator.router_engine:
+        text = f"computers join through {deployment.orchestrator.name}, which cannot run a router"
+        hint = f"{DMS} doctor says there what it lacks; {DMS} forward reaches a TCP port without a router"
+        return Refusal("no_network", text, status=409, hint=hint)
+    return None
+
+
+def _demand_room(deployment: Deployment, person: Identity, public_key: str) -> None:
+    """Raise Refusal if the key is in use, or if there are too many computers."""
+    rows = SubnetClient.objects.filter(deployment=deployment)
+    subnet = Subnet.objects.filter(pk=deployment.pk).first()
+    # WireGuard tells its peers apart only by their keys. A second peer with a router's key would cut that router off.
+    routers = {report.public_key for report in subnet.reported.values()} if subnet else set()
+    if public_key in routers or rows.filter(public_key=public_key).exists():
+        text = f"PublicKey: this key is in the network of {deployment.name} already"
+        raise Refusal("key_in_use", text, status=409, hint="make a new key for each computer")
+    hint = f"{DMS} subnet {deployment.pk[:8]} lists them; disconnect one"
+    if rows.filter(identity=person).count() >= OF_A_PERSON_MAX:
+        text = f"you have {OF_A_PERSON_MAX} computers in the network of {deployment.name}"
+        raise Refusal("too_many_clients", text, status=409, hint=hint)
+    if rows.count() >= OF_A_DEPLOYMENT_MAX:
+        text = f"the network of {deployment.name} has {OF_A_DEPLOYMENT_MAX} computers"
+        raise Refusal("too_many_clients", text, status=409, hint=hint)

@@ -1,0 +1,1 @@
+"""What work has used, and what that costs."""

@@ -1,0 +1,109 @@
+"""Behaviors about signed statements."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.billing.cost.messages import (
+    CloseRequest,
+    Figures,
+    MoneyAmount,
+    PaidRequest,
+    StatementCopy,
+    StatementInfo,
+    StatementList,
+    StatementListRequest,
+    StatementRequest,
+)
+from deployments.billing.cost.rules.spans import moment
+from deployments.billing.cost.rules.statement import StatementState
+from deployments.billing.cost.services import statements
+from deployments.billing.cost.services.exchange import STATEMENT
+from deployments.billing.cost.services.sites import did_named, peer_named
+from deployments.models import Statement
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty
+from node.wake import NETWORK, wake
+
+LOOK: Final = "workers.tasks.costs.look"
+LIST, INFO, CLOSE, PAID, CONFIRM = (
+    f"/dms/node/cost/statement/{verb}" for verb in ("list", "info", "close", "paid", "confirm")
+)
+
+
+def info_of(row: Statement, *, whole: bool = False) -> StatementInfo:
+    """Return a statement for an answer; with `whole` also its document."""
+    return StatementInfo(
+        id=row.pk,
+        site=row.site_name,
+        given=row.given,
+        start=moment(row.start),
+        end=moment(row.end),
+        standing=StatementState(row.standing),
+        due=Figures(seconds=row.seconds, amounts=[MoneyAmount(**one) for one in row.totals]),
+        differences=row.differences,
+        trouble=row.trouble,
+        document=row.paper if whole and row.document else None,
+    )
+
+
+@behavior(LIST, request=StatementListRequest, response=StatementList)
+def statement_list(call: Call, request: StatementListRequest) -> StatementList:
+    """List the statements between this site and others."""
+    rows = Statement.objects.filter(site=did_named(request.site)) if request.site else Statement.objects.all()
+    listed = rows.defer("document")[request.offset : request.offset + request.limit]
+    return StatementList(statements=[info_of(row) for row in listed], total=rows.count())
+
+
+@behavior(INFO, request=StatementRequest, response=StatementInfo)
+def statement_info(call: Call, request: StatementRequest) -> StatementInfo:
+    """Return a statement with its lines and signatures."""
+    return info_of(statements.statement_get(request.id), whole=True)
+
+
+@behavior(
+    CLOSE,
+    request=CloseRequest,
+    response=StatementInfo,
+    changes=True,
+    audit="close the period with {Site:site}",
+)
+def statement_close(call: Call, request: CloseRequest) -> StatementInfo:
+    """Draw up the statement for a site now, and not at the end of the month."""
+    row = statements.statement_close(peer_named(request.site), call.now)
+    # The second look comes after the next sample of the instances that run.
+    for after_s in (0, NUMBERS.allocation_sample_s + 2):
+        wake(LOOK, queue=NETWORK, after_s=after_s)
+    return info_of(row)
+
+
+@behavior(
+    PAID, request=PaidRequest, response=StatementInfo, changes=True, audit="mark statement {ID} as paid"
+)
+def statement_paid(call: Call, request: PaidRequest) -> StatementInfo:
+    """Mark a statement as paid. The other site then confirms that."""
+    return info_of(
+        statements.statement_pay(statements.statement_get(request.id).pk, request.reference, call.now)
+    )
+
+
+@behavior(
+    CONFIRM,
+    request=StatementRequest,
+    response=StatementInfo,
+    changes=True,
+    audit="confirm the payment of statement {ID}",
+)
+def statement_confirm(call: Call, request: StatementRequest) -> StatementInfo:
+    """Confirm that a statement is paid, as the other site says."""
+    return info_of(statements.statement_pay(statements.statement_get(request.id).pk, None, call.now))
+
+
+@behavior(
+    STATEMENT, request=StatementCopy, response=Empty, changes=True, audit="send its copy of a statement"
+)
+def statement_copy(call: Call, request: StatementCopy) -> Empty:
+    """Take another site's copy of a statement with this one. This site compares it with its meter, and signs."""
+    statements.statement_take(call.invoker.did, request.statement, call.now)
+    return Empty()

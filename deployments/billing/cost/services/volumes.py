@@ -1,0 +1,86 @@
+"""The meter of volumes that stay on a provider. Each site counts from its own rows of them, in begun GiB."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator
+from datetime import datetime
+
+from django.db import transaction
+from django.db.models import Max, Q
+
+from capabilities.models import Identity
+from deployments.billing.cost.rules.amounts import EXACT, ChargeKind
+from deployments.billing.cost.rules.spans import OPEN, second
+from deployments.billing.cost.rules.terms import SECONDS
+from deployments.billing.cost.services.charges import closed_until
+from deployments.models import Charge, Deployment
+from node.capability.rules.money import Money
+from node.machine.rules.quantities import GIB
+from node.models import Volume
+from node.volume.people import name_parts
+
+
+def volumes_meter(now: datetime) -> None:
+    """Begin a span for each volume that has a price, and end those whose volume is gone or has another price."""
+    going = {_place(row): row for row in Charge.objects.filter(end=OPEN, kind=ChargeKind.VOLUME)}
+    wanted = {_place(row): row for row in _priced()}
+    for place in going.keys() | wanted.keys():
+        before, after = going.get(place), wanted.get(place)
+        if before and after and (before.price, before.currency) == (after.price, after.currency):
+            continue
+        site, given, machine, name = place
+        at = max(second(now), before.start if before else 0, closed_until(site, now) if given else 0)
+        earlier = Charge.objects.filter(
+            subject=name, key=machine, site=site, given=given, kind=ChargeKind.VOLUME
+        )
+        with transaction.atomic():
+            earlier.filter(end=OPEN).update(end=at)
+            if after is not None:
+                after.start, after.number = at, (earlier.aggregate(last=Max("number"))["last"] or 0) + 1
+                after.save()
+
+
+def _place(charge: Charge) -> tuple[str, bool, str, str]:
+    return charge.site, charge.given, charge.machine, charge.subject
+
+
+def _priced() -> Iterator[Charge]:
+    """Yield a charge without a time for each volume that is stored for or on another site at a price."""
+    rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
+    rate_on = functools.cache(_rate_on)
+    for row in rows.filter(missing_at=None, incoming_at=None).select_related("node", "owner"):
+        given = not row.node.site
+        site = row.owner.did if given and row.owner else row.node.site
+        if not (rate := rate_on(site, row.node.peer_id)):
+            continue
+        stored_as = row.name if given else row.stored_as
+        name, person = name_parts(stored_as)
+        charge = Charge(
+            site=site,
+            given=given,
+            kind=ChargeKind.VOLUME,
+            subject=stored_as,
+            key=row.node.peer_id,
+            price=f"{EXACT.multiply(rate.amount, -(-row.used_bytes // GIB)):f}",
+            per_s=SECONDS["month"],
+            currency=rate.currency,
+            name=name,
+            person=person,
+            machine=row.node.peer_id,
+            machine_name=row.node.name,
+        )
+        if not given and row.owner:
+            last = Deployment.objects.filter(allocations=row.last_allocation)
+            charge.owner, charge.person_name = row.owner, str(row.owner)
+            charge.team_id = last.values_list("team", flat=True).first()
+        yield charge
+
+
+def _rate_on(site: str, machine: str) -> Money | None:
+    """Return the rate in the bid of what has started last on a machine. So both sites have it signed."""
+    rows = Charge.objects.filter(site=site, machine=machine, kind=ChargeKind.WORK, number=0).order_by(
+        "-start"
+    )
+    text = rows.values_list("volume_rate", flat=True).first()
+    return Money.parse(text) if text else None

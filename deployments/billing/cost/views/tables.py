@@ -1,0 +1,33 @@
+"""Tables about costs as files to save. A month may have very many lines, so they pass through a temporary file."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable, Mapping
+from functools import partial
+from tempfile import SpooledTemporaryFile
+from typing import IO, Final
+
+from django.http import HttpResponseBase
+
+from deployments.access.sharing.checks import CheckedStream, capability_refused
+from node.pages.rules.spreadsheets import write_table
+
+CHUNK: Final = 1 << 16
+
+
+def spreadsheet(rows: Iterable[Mapping[str, str]], name: str, capability: str) -> HttpResponseBase:
+    """Return rows as CSV, for as long as the caller has a capability."""
+    file = SpooledTemporaryFile(CHUNK, "w+", encoding="utf-8", newline="")  # noqa: SIM115 - `chunks` closes it
+    write_table(file, rows)
+    check = partial(capability_refused, path=capability)
+    answer = CheckedStream(chunks(file), check=check, content_type="text/csv; charset=utf-8")
+    answer.headers["Content-Disposition"] = f'attachment; filename="{name}.csv"'
+    return answer
+
+
+async def chunks(file: IO[str]) -> AsyncIterator[str]:
+    """Yield the text of a file, and close it."""
+    with file:
+        file.seek(0)
+        while chunk := file.read(CHUNK):
+            yield chunk

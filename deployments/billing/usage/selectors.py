@@ -1,0 +1,159 @@
+"""Reads which resources people use and hold, at the moment or over a time, as far as a person may see it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import asdict
+from datetime import datetime, tzinfo
+from typing import Any
+
+from django.db.models import F, Max, Q, QuerySet, Sum
+from django.db.models.functions import TruncDay
+
+from capabilities.models import Identity, Team
+from capabilities.paging import under
+from capabilities.people.services import team_ids
+from capabilities.services import bound_to, sees_all
+from deployments.billing.usage.rules import (
+    AMOUNTS,
+    LENGTHS,
+    Amounts,
+    By,
+    Line,
+    Measured,
+    Period,
+    amounts,
+    step_of,
+)
+from deployments.billing.usage.services import usage_uncounted
+from deployments.lifecycle.allocation.selectors import current
+from deployments.models import DOCUMENTS, Allocation, UsageHour
+from deployments.rules.hours import HOUR, hour_of
+from deployments.selectors import allocations_visible_to, visible_to
+from node.models import Node
+from node.selectors import host_node
+
+COLUMN = {
+    By.PERSON: "owner_id",
+    By.TEAM: "team_id",
+    By.DEPLOYMENT: "deployment_key",
+    By.NODE: "node_id",
+    By.SITE: "owner_id",
+}
+
+
+def usage_of(
+    identity: Identity,
+    by: By,
+    period: Period,
+    now: datetime,
+    *,
+    node: Node | None = None,
+    zone: tzinfo | None = None,
+) -> list[Line]:
+    """Return the usage that `identity` may see, those who used most processor time first.
+
+    With a `zone`, each line has its course over the hours or days there.
+    """
+    rows = list(
+        _now(identity, now, node) if period is Period.NOW else _since(identity, by, period, now, node, zone)
+    )
+    sites = _sites({row.owner_id for row in rows}) if by is By.SITE else {}
+    sums: dict[Any, Amounts] = {}
+    last: dict[Any, UsageHour] = {}
+    courses: dict[Any, dict[datetime, Amounts]] = {}
+    for row in rows:
+        key = getattr(row, COLUMN[by])
+        key = sites.get(key, key)
+        more = Amounts(*(getattr(row, name) for name in AMOUNTS))
+        sums[key] = sums.get(key, Amounts()) + more
+        course = courses.setdefault(key, {})
+        if zone is not None:
+            step = step_of(row.hour, period, zone)
+            course[step] = course.get(step, Amounts()) + more
+        last[key] = row
+    if by is By.DEPLOYMENT:
+        people = _named(By.PERSON, {row.owner_id for row in last.values()})
+        there = set(visible_to(identity).filter(pk__in=last).values_list("pk", flat=True))
+        lines = [
+            Line(key, row.deployment_name, sums[key], people[row.owner_id][1], key in there, courses[key])
+            for key, row in last.items()
+        ]
+    else:
+        lines = [Line(*named, sums[key], course=courses[key]) for key, named in _named(by, last).items()]
+    return sorted(lines, key=lambda line: (-line.amounts.cpu_ms, line.name))
+
+
+def _sites(owners: Collection[int]) -> dict[int, int]:
+    """Return the identity of each owner's site. Other sites own their jobs here themselves."""
+    others = Identity.objects.filter(pk__in=owners, kind=Identity.Kind.PEER).values_list("pk", flat=True)
+    return dict.fromkeys(owners, host_node().identity_id) | {pk: pk for pk in others}
+
+
+def _named(by: By, keys: Collection[Any]) -> dict[Any, tuple[str, str]]:
+    """Return the public id and the name of people, teams, nodes or sites, by the keys of their rows."""
+    model: Any = {By.PERSON: Identity, By.TEAM: Team, By.NODE: Node, By.SITE: Identity}[by]
+    rows = model.objects.filter(pk__in=[key for key in keys if key is not None])
+    found = {row.pk: (row.did if model is Identity else str(row.pk), str(row)) for row in rows}
+    return {key: found.get(key, ("", "no team")) for key in keys}
+
+
+def _since(
+    identity: Identity, by: By, period: Period, now: datetime, node: Node | None, zone: tzinfo | None
+) -> Iterable[UsageHour]:
+    """Return sums of the stored hours, and what was used after them."""
+    start = hour_of(now - LENGTHS[period])
+    mine = _mine(identity)
+    stored = UsageHour.objects.filter(hour__gte=start)
+    stored = stored.filter(node=node) if node else stored
+    stored = stored if mine is None else stored.filter(mine)
+    columns = {COLUMN[by], "owner_id"} if by is By.DEPLOYMENT else {COLUMN[by]}
+    sums = {f"sum_{name}": Sum(name) for name in AMOUNTS}
+    step = F("hour") if period is Period.DAY else TruncDay("hour", tzinfo=zone)
+    grouped = stored.order_by().values(*columns, **({"step": step} if zone else {}))
+    for row in grouped.annotate(called=Max("deployment_name"), **sums):
+        summed = {name: row.pop(f"sum_{name}") for name in AMOUNTS}
+        yield UsageHour(hour=row.pop("step", start), deployment_name=row.pop("called"), **row, **summed)
+    teams, whole, only = set(team_ids(identity)), sees_all(identity), bound_to(identity)
+    for fresh in usage_uncounted(now):
+        seen = whole or fresh.owner_id == identity.pk or fresh.team_id in teams
+        seen = seen and fresh.hour >= start
+        if seen and (not only or fresh.deployment_key == only) and (node is None or fresh.node_id == node.pk):
+            yield fresh
+
+
+def _mine(identity: Identity) -> Q | None:
+    """Return the filter for stored rows that an identity may see; None if it sees all."""
+    found = Q() if sees_all(identity) else Q(owner=identity) | Q(team__in=team_ids(identity))
+    if only := bound_to(identity):
+        found &= Q(deployment_key=only)
+    return found or None
+
+
+def _running(identity: Identity, node: Node | None) -> QuerySet[Allocation]:
+    rows = allocations_visible_to(identity).filter(status=Allocation.Status.RUNNING)
+    rows = rows.filter(node=node) if node else rows
+    return rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS))
+
+
+def _now(identity: Identity, now: datetime, node: Node | None) -> Iterable[UsageHour]:
+    """Return what runs at the moment, as if it had run for an hour. A shorter time would round it to whole MiB."""
+    seconds = HOUR.total_seconds()
+    running = list(_running(identity, node))
+    figures = current(running, now)
+    for allocation in running:
+        figure = figures[allocation.pk]
+        used = Measured(
+            cpu_ns=round((figure["cpu_percent"] or 0.0) * 1e7 * seconds),
+            ram_bytes=figure["ram_used_bytes"] or 0,
+            disk_bytes=figure["disk_used_bytes"] or 0,
+        )
+        yield UsageHour(
+            hour=now,
+            deployment_key=allocation.deployment_id,
+            deployment_name=allocation.deployment.name,
+            node_id=allocation.node_id,
+            owner_id=allocation.owner_id,
+            team_id=allocation.deployment.team_id,
+            **asdict(amounts(seconds, allocation.resources, used)),
+        )

@@ -1,0 +1,12 @@
+"""Pages of the usage."""
+
+from __future__ import annotations
+
+from django.urls import path
+
+from deployments.billing.usage import views
+
+urlpatterns = [
+    path("", views.usage, name="usage"),
+    path("stop/", views.usage_stop, name="usage-stop"),
+]

@@ -1,0 +1,171 @@
+"""The page that shows who uses and holds which resources, also as a table for spreadsheets."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, tzinfo
+from enum import StrEnum
+from typing import Any, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.core.paginator import Paginator
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.utils import timezone
+from django.views.decorators.http import require_POST, require_safe
+
+from capabilities.caller import identity_of
+from deployments.billing.usage import charts
+from deployments.billing.usage.rules import Amounts, By, Line, Period, shown, steps_of
+from deployments.billing.usage.selectors import usage_of
+from deployments.selectors import deployment_get
+from node.actors import invocation
+from node.models import Node
+from node.pages.requests import demand, invoke, refusals_told
+from node.pages.rules.spreadsheets import comma_separated
+from node.pages.stored import PAGE_ROWS
+
+LIST = "/dms/node/usage/list"
+SHUTDOWN = "/dms/node/deployment/shutdown"
+PERIODS = {
+    Period.NOW: "Now",
+    Period.DAY: "Last day",
+    Period.WEEK: "Last week",
+    Period.MONTH: "Last month",
+}
+GROUPS = {
+    By.PERSON: "People",
+    By.TEAM: "Teams",
+    By.DEPLOYMENT: "Deployments",
+    By.NODE: "Machines",
+    By.SITE: "Sites",
+}
+FIGURES = {
+    "cores": "Cores used",
+    "cores_held": "Cores reserved",
+    "memory": "Memory used",
+    "memory_held": "Memory reserved",
+    "disk": "Disk",
+    "gpus_held": "GPUs",
+}
+Choice = TypeVar("Choice", bound=StrEnum)
+
+
+def _chosen(request: HttpRequest, name: str, default: Choice) -> Choice:
+    """Return the value of a parameter, or the default if it is none of the choices."""
+    given = request.GET.get(name, "")
+    return next((one for one in type(default) if one.value == given), default)
+
+
+def _node(key: str) -> Node | None:
+    try:
+        return Node.objects.filter(pk=UUID(key)).first()
+    except ValueError:
+        return None
+
+
+@require_safe
+@login_required
+def usage(request: HttpRequest) -> HttpResponse:
+    """Show the usage in the groups and the order that the person chose."""
+    demand(request, LIST)
+    identity = identity_of(request)
+    period, by = _chosen(request, "period", Period.NOW), _chosen(request, "by", By.PERSON)
+    node = _node(request.GET.get("node", ""))
+    now = period is Period.NOW
+    moment, zone = timezone.now(), _zone(request)
+    lines = usage_of(identity, by, period, moment, node=node, zone=None if now else zone)
+    rows: list[dict[str, Any]] = [
+        {"line": line, "name": line.name.lower(), **line.amounts.figures()} for line in lines
+    ]
+    sort = request.GET.get("sort", "")
+    if (column := sort.removeprefix("-")) in {"name", *FIGURES}:
+        rows.sort(key=lambda row: row[column], reverse=sort.startswith("-"))
+    else:
+        sort = "-cores"
+    if request.GET.get("as") == "csv":
+        return _table(rows, by, period)
+    page = Paginator(rows, PAGE_ROWS).get_page(request.GET.get("page"))
+    resources = charts.reserved_in(lines)
+    context: dict[str, object] = {
+        "page": page,
+        "rows": [(row["line"], _cells(row, now=now)) for row in page],
+        "sum": _cells(sum((line.amounts for line in lines), Amounts()).figures(), now=now),
+        "columns": [("name", GROUPS[by]), *FIGURES.items()],
+        "listing": {"sort": sort},
+        "period": period,
+        "periods": PERIODS,
+        "by": by,
+        "groups": GROUPS,
+        "node": node,
+        "may_stop": by is By.DEPLOYMENT and now and invocation.may(identity, SHUTDOWN),
+        "totals": [_total(lines, one, now=now) for one in resources.values()],
+    }
+    if resources and not now:
+        charted = next((key for key in resources if key == request.GET.get("chart")), next(iter(resources)))
+        chart = charts.course(lines, resources[charted], period, steps_of(period, moment, zone), zone)
+        context |= {"chart": chart, "charted": charted, "resources": resources, "zone": zone}
+    return render(request, "deployments/usage.html", context)
+
+
+def _zone(request: HttpRequest) -> tzinfo:
+    """Return the time zone that the person has chosen, else UTC."""
+    try:
+        return ZoneInfo(getattr(request.user, "time_zone", ""))
+    except (ValueError, OSError, ZoneInfoNotFoundError):
+        return UTC
+
+
+@dataclass(frozen=True, slots=True)
+class Total:
+    """How much of a resource all lines have reserved and used, and who reserves most of it now."""
+
+    title: str
+    reserved: str
+    used: str
+    shares: list[charts.Share]
+
+
+def _total(lines: Sequence[Line], resource: charts.Resource, *, now: bool) -> Total:
+    figures = sum((line.amounts for line in lines), Amounts()).figures()
+    reserved, used = (
+        name and shown(name, figures[name], now=now) for name in (resource.reserved, resource.used)
+    )
+    return Total(resource.title, reserved, used, charts.shares(lines, resource) if now else [])
+
+
+def _cells(figures: dict[str, Any], *, now: bool) -> list[tuple[str, str]]:
+    """Return the title and the text of each column."""
+    return [(title, shown(name, figures[name], now=now)) for name, title in FIGURES.items()]
+
+
+def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
+    """Return the rows as a table for spreadsheets, with the unit in the names of the columns."""
+    times = "" if period is Period.NOW else "_hours"
+    table = (
+        {by.value: row["line"].name, "id": row["line"].id, "owner": row["line"].owner}
+        | {
+            f"{name}{'_gib' if name.startswith(('memory', 'disk')) else ''}{times}": round(row[name], 4)
+            for name in FIGURES
+        }
+        for row in rows
+    )
+    answer = HttpResponse(comma_separated(table), content_type="text/csv; charset=utf-8")
+    answer.headers["Content-Disposition"] = f'attachment; filename="usage-{by}-{period}.csv"'
+    return answer
+
+
+@require_POST
+@login_required
+def usage_stop(request: HttpRequest) -> HttpResponse:
+    """Stop a deployment of the list."""
+    with refusals_told(request):
+        deployment = deployment_get(identity_of(request), request.POST.get("deployment", ""))
+        invoke(request, SHUTDOWN, {"ID": deployment.pk})
+        messages.info(request, f"{deployment.name} is stopping.")
+    return redirect(f"{reverse('usage')}?by={By.DEPLOYMENT}")

@@ -1,0 +1,124 @@
+"""Reads of allocations: their resource use, as the newest figures and as series for charts, and who has them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from itertools import groupby
+from typing import Any
+
+from django.db.models import Q, QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Holder
+from deployments.lifecycle.allocation.rules.usage import Point, of_granted, rates, series
+from deployments.models import Allocation, AllocationSample, Part
+from deployments.selectors import allocations_visible_to
+from node.peers.selectors.names import SiteNames
+
+FIELDS = (
+    "at", "attempt", "cpu_ns", "cpu_percent", "ram_used_bytes", "ram_limit_bytes", "rx_bytes", "tx_bytes",
+    "read_bytes", "written_bytes", "disk_used_bytes", "pids", "gpus",
+)  # fmt: skip
+# Figures older than so many sample intervals are not current. A worker that is away must not seem to measure.
+CURRENT_TURNS = 3.5
+
+
+def samples_visible_to(identity: Identity) -> QuerySet[AllocationSample]:
+    """Return the samples of the allocations that this identity may see."""
+    return AllocationSample.objects.filter(allocation__in=allocations_visible_to(identity).values("pk"))
+
+
+def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, dict[str, Any]]:
+    """Return the current resource use of each instance, by key. Figures are null if there is no recent sample."""
+    rows = {allocation.pk: allocation for allocation in allocations}
+    since = now - timedelta(seconds=NUMBERS.allocation_sample_s * CURRENT_TURNS)
+    points: dict[str, list[Point]] = {key: [] for key in rows}
+    for key, point in _points(rows, since, now):
+        points[key].append(point)
+    return {key: _figures(allocation, points[key]) for key, allocation in rows.items()}
+
+
+def histories(
+    allocations: Iterable[Allocation], start: datetime, end: datetime, step_s: int
+) -> dict[str, dict[str, Any]]:
+    """Return the samples of each instance, by key, from `start` to `end` in steps. Columns may be empty."""
+    keys = [allocation.pk for allocation in allocations]
+    kept_alone = step_s >= NUMBERS.allocation_samples_step_s
+    every_s = NUMBERS.allocation_samples_step_s if kept_alone else NUMBERS.allocation_sample_s
+    rows = len(keys) * (end - start).total_seconds() / every_s
+    if rows > NUMBERS.stats_rows_max:
+        raise Refusal(
+            "invalid_request",
+            f"there are about {rows:.0f} samples in that time, "
+            f"and one request may read at most {NUMBERS.stats_rows_max}",
+            hint=f"give a Step of {NUMBERS.allocation_samples_step_s} s or more, an AllocationName, or a shorter time",
+        )
+    found: dict[str, dict[str, Any]] = {key: series([], step_s) | {"step_s": step_s} for key in keys}
+    points = _points(keys, start, end, kept_alone=kept_alone)
+    for key, group in groupby(points, key=lambda pair: pair[0]):
+        found[key] = series([point for _, point in group], step_s) | {"step_s": step_s}
+    return found
+
+
+def _points(
+    keys: Iterable[str], start: datetime, end: datetime, *, kept_alone: bool = False
+) -> Iterable[tuple[str, Point]]:
+    rows = AllocationSample.objects.filter(allocation__in=list(keys), at__gte=start, at__lte=end)
+    if kept_alone:
+        rows = rows.filter(kept=True)
+    for key, *values in rows.order_by("allocation_id", "at", "pk").values_list("allocation_id", *FIELDS):
+        yield key, Point(**dict(zip(FIELDS, values, strict=True)))
+
+
+def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
+    granted = allocation.resources
+    running = allocation.status == Allocation.Status.RUNNING
+    last = points[-1] if points and running else None
+    before = points[-2] if len(points) > 1 else None
+    moving = rates(before, last) if last else dict.fromkeys(rates(None, EMPTY))
+    if last is not None:
+        moving["cpu_percent"] = last.cpu_percent
+    return {
+        "id": allocation.public_id,
+        "name": str(allocation),
+        "deployment_id": allocation.deployment_id,
+        "deployment": allocation.deployment.name,
+        "node": allocation.node.name,
+        "executor": allocation.executor,
+        "status": allocation.status,
+        "at": last and last.at.isoformat(),
+        **moving,
+        "cpu_percent_of_granted": of_granted(moving["cpu_percent"], granted.cpu_centicores),
+        "cpu_cores_granted": granted.cpu_centicores / 100,
+        "ram_used_bytes": last and last.ram_used_bytes,
+        "ram_limit_bytes": (last and last.ram_limit_bytes) or granted.ram_bytes or None,
+        **{name: last and getattr(last, name) for name in TOTALS},
+        "disk_used_bytes": last and last.disk_used_bytes,
+        "disk_limit_bytes": granted.disk_bytes or None,
+        "pids": last and last.pids,
+        "gpus": list(last.gpus) if last else [],
+    }
+
+
+EMPTY = Point(at=datetime.min)
+TOTALS = ("rx_bytes", "tx_bytes", "read_bytes", "written_bytes")
+
+
+def holder_of(allocation_id: str) -> Holder:
+    """Return for whom an allocation draws on supplies: its owner, and in a job also the person of that site."""
+    found = Allocation.objects.filter(pk=allocation_id).values_list("owner_id", "deployment__person").first()
+    return tuple(filter(None, found or ()))
+
+
+def silent_places(allocations: Sequence[Allocation]) -> list[str]:
+    """Return the names of the sites and nodes of these allocations that do not answer at present."""
+    parts = Part.objects.filter(
+        ~Q(trouble="") | Q(lost_at__isnull=False),
+        deployment__in={row.deployment_id for row in allocations},
+        site__in={row.node.site for row in allocations},
+    )
+    sites = map(SiteNames().name, parts.values_list("site", flat=True))
+    return sorted({*sites, *(row.node.name for row in allocations if row.node.lost_at)})

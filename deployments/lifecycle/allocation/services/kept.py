@@ -1,0 +1,84 @@
+"""Decides which containers stay after their end. `node.machine.services.kept` counts their bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import timedelta
+
+from django.db.models import Q, QuerySet
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.version import reaches
+from capabilities.selectors import site_context
+from deployments.models import Allocation, Deployment, Schedule
+from deployments.rules import states
+from deployments.rules.failures import Cause
+from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
+from node.models import Peer
+
+ASKED = Q(**{f"spec__execution__params__{KEEP}": True})
+HELD = Q(held_bytes__gt=0, status__in=states.ALLOCATION_TERMINAL)
+
+
+def containers_kept() -> QuerySet[Allocation]:
+    """Return the allocations whose container stays after its end.
+
+    With `keep_container` it stays while a further attempt may come. It also stays with results that were not stored.
+    """
+    return Allocation.objects.filter(_welcome(), (ASKED & _may_start_again()) | HELD)
+
+
+def resumable() -> QuerySet[Allocation]:
+    """Return the allocations, also those on other sites, that may start again in their containers."""
+    return Allocation.objects.filter(ASKED, _may_start_again(), deployment__delete_wanted=False)
+
+
+def startable_deployments() -> QuerySet[Deployment]:
+    """Return the deployments that need their files and images: unfinished, with kept containers, or with hours."""
+    return Deployment.objects.filter(
+        Q(status__in=states.UNFINISHED)
+        | Q(pk__in=resumable().values("deployment"))
+        | Q(pk__in=Schedule.objects.filter(resting=True).values("service"), delete_wanted=False)
+    )
+
+
+def held() -> QuerySet[Allocation]:
+    """Return the allocations whose last execution has the only copy of results."""
+    return Allocation.objects.filter(HELD)
+
+
+def kept_of(deployment_ids: Collection[str]) -> dict[str, list[str]]:
+    """Return for each deployment the ids of its allocations whose containers stay."""
+    kept: dict[str, list[str]] = {key: [] for key in deployment_ids}
+    # Most deployments need no look at other sites.
+    if Allocation.objects.filter(ASKED | HELD, deployment__in=deployment_ids).exists():
+        for deployment_id, key in (
+            containers_kept().filter(deployment__in=kept).values_list("deployment", "pk")
+        ):
+            kept[deployment_id].append(key)
+    return kept
+
+
+def _welcome() -> Q:
+    """Return the condition for allocations that may leave anything on their node."""
+    offered = Q(node__onboarding__isnull=False, deployment__delete_wanted=False)
+    return offered & ~Q(deployment__site__in=site_context().ended)
+
+
+def _may_start_again() -> Q:
+    """Return the condition for allocations whose next attempt would start in the container of the last one.
+
+    A site of an earlier release never starts an ended job again: it places a new one.
+    """
+    versions = Peer.objects.order_by().values_list("version", flat=True).distinct()
+    able = Peer.objects.filter(version__in=[one for one in versions if reaches(one, KEEPING_SINCE)])
+    startable = (
+        Q(deployment__site="")
+        | Q(deployment__site__in=able.values("did"))
+        | Q(deployment__status__in=states.UNFINISHED)
+    )
+    since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
+    crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since)
+    retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
+    return startable & ~crashed_long_ago & ~retired & ~Q(reason=Cause.DISK_LIMIT)

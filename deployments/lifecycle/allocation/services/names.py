@@ -1,0 +1,90 @@
+"""Reads from the rows where the names of a deployment should lead on one node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from uuid import UUID
+
+from django.db.models import Q
+
+from deployments.lifecycle.allocation.rules.health import UNREADY
+from deployments.lifecycle.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import STOPPING, Allocation
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.spec.ensemble.workload.model import KEEP
+from node.wake import node_queue, wake
+
+ARRANGE = "workers.tasks.execute.arrange"
+WITH_NAMES = ("docker", "vm")
+Status = Allocation.Status
+# Only the deployments of such instances have load balancers, redirected ports, or names that have changed hands.
+CHANGING = Q(executor__in=WITH_NAMES) & (
+    Q(prepared_at__isnull=False)
+    | Q(replaces__isnull=False)
+    | Q(spec__has_key="copy_of")
+    | Q(spec__has_key="update")
+    | (Q(ports__0__has_key="public") & ~Q(spec__execution__params__has_key=KEEP))
+)
+
+
+def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> Layout:
+    """Return the layout of a deployment on a node. The instances `ready` are about to count as up."""
+    rows = Allocation.objects.filter(deployment=deployment_id, node=node_id, executor__in=WITH_NAMES)
+    members, alone = [], True
+    for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
+        spec, ensemble = row.declared, ensemble_in(row.version_id)
+        alone &= len(ensemble.allocations) == 1
+        if naming := naming_of(spec, row.dns_name):
+            up = row.up_at is not None or row.pk in ready
+            members.append(
+                Member(
+                    id=row.pk,
+                    service=spec.service,
+                    naming=naming,
+                    ports=row.bindings,
+                    redirects=redirects_of(ensemble, row.name) if row.executor == "docker" else (),
+                    current=row.current,
+                    in_group=spec.group,
+                    leaving=row.stopping,
+                    running=row.status == Status.RUNNING,
+                    ready=up and row.health not in UNREADY,
+                )
+            )
+    return layout_of(members, alone=alone)
+
+
+def changing(deployment_id: str, node_id: UUID) -> str | None:
+    """Return the executor that has the names of a deployment on a node; None if there is nothing to arrange."""
+    rows = Allocation.objects.filter(CHANGING, deployment=deployment_id, node=node_id)
+    return rows.order_by("executor").values_list("executor", flat=True).first()
+
+
+def deployments_changing(node_id: UUID) -> list[str]:
+    """Return the deployments that run on a node, and may have something to arrange there."""
+    rows = Allocation.objects.filter(node=node_id)
+    unfinished = rows.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")
+    found = rows.filter(CHANGING, deployment__in=unfinished).order_by()
+    return list(found.values_list("deployment", flat=True).distinct())
+
+
+def arrange_soon(deployment_id: str, node_id: UUID) -> None:
+    """Wake the node's worker, because one of the instances has become current, healthy or unhealthy."""
+    if changing(deployment_id, node_id):
+        wake(ARRANGE, deployment_id, queue=node_queue(node_id))
+
+
+def hands_over(allocation: Allocation) -> bool:
+    """Say whether another instance goes on with the work of one that is to stop: its successor, or a copy."""
+    if allocation.status != Status.RUNNING or allocation.deployment.desired != Desired.RUN:
+        return False
+    if not allocation.current and allocation.up_at is None:
+        return False  # it has served nobody
+    others = Allocation.objects.filter(copies_of(allocation), ~STOPPING, deployment=allocation.deployment_id)
+    return others.filter(status=Status.RUNNING).exists()
+
+
+def copies_of(allocation: Allocation) -> Q:
+    """Return the filter for the instances of its deployment that belong to the same service."""
+    service = allocation.declared.service
+    return Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)

@@ -1,0 +1,58 @@
+"""Views of the resource use of a deployment's allocations: the table of current figures and the data of the charts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.shortcuts import get_object_or_404, render
+from django.utils import timezone
+from django.views.decorators.http import require_safe
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.allocation.selectors import current
+from deployments.models import Allocation, Deployment
+from deployments.selectors import visible_to
+from node.machine.selectors import WINDOWS
+from node.pages.requests import demand, invoke
+
+STATS = "/dms/node/allocation/stats"
+SHOWN = 50
+
+
+def figures(deployment: Deployment) -> list[dict[str, Any]]:
+    """Return the current resource use of the first fifty running allocations."""
+    running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
+    rows = running.select_related("deployment", "node").order_by("level", "pk")[:SHOWN]
+    found = current(rows, timezone.now())
+    return [found[row.pk] | {"copy": row.name} for row in rows]
+
+
+@require_safe
+@login_required
+def deployment_stats(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the current resource use of the allocations. The page reloads this part with every new sample."""
+    demand(request, STATS)
+    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    context = {"it": deployment, "figures": figures(deployment)}
+    return render(request, "deployments/stats_now.html", context)
+
+
+@require_safe
+@login_required
+def deployment_series(request: HttpRequest, pk: str) -> JsonResponse:
+    """Return the history of the allocation that the request names, for charts. `window` is hour, day or week."""
+    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    window = WINDOWS.get(request.GET.get("window", ""), WINDOWS["hour"])
+    payload = {
+        "EnsembleID": deployment.pk,
+        "AllocationName": request.GET.get("allocation", ""),
+        "From": (timezone.now() - window).isoformat(),
+        "Limit": 1,
+    }
+    try:
+        return JsonResponse(invoke(request, STATS, payload))
+    except Refusal as refusal:
+        return JsonResponse(refusal.problem(), status=refusal.status)

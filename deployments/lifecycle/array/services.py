@@ -1,0 +1,204 @@
+"""Submits, cancels, repeats and deletes arrays."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+from django.db.models import Count, Q, Sum
+
+from capabilities.models import Identity, Team
+from capabilities.rules.full_disk import demand_room
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal, not_found
+from deployments.given import Given, completed, with_runtime
+from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
+from deployments.models import Array, ArrayTask, Deployment
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.consent.rules import Machines
+from deployments.placement.quota.rules import Amounts, broken
+from deployments.placement.quota.services import limits_of
+from deployments.removal import deployments_delete
+from deployments.rules import states
+from deployments.rules.names import name_checked, name_of
+from deployments.rules.states import ArrayState, TaskState
+from deployments.services.series import series_wake
+from deployments.services.stop import stop_ask
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.submit import deadline_seconds, refuse_unready
+from node.models import Node
+from node.pages.live import changed
+
+COUNTED: Final = (TaskState.RUNNING, TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
+WATCH_STEP: Final = timedelta(seconds=5)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """How the tasks of an array run."""
+
+    name: str = ""
+    retries: int = 0
+    retry_pause_s: float = NUMBERS.array_retry_pause_s
+    deadline_s: float | None = None
+    max_runtime_s: float | None = None
+    team: Team | None = None
+    machines: Machines = Machines.ANY
+    agreed: bool = False
+
+
+def array_submit(
+    *, owner: Identity, node: Node, given: Given, tasks: Tasks, options: Options, now: datetime
+) -> Array:
+    """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
+    demand_room()
+    ensemble = with_runtime(given.parsed.required(), options.max_runtime_s)
+    demand_tasks(ensemble)
+    refuse_unready(owner, node, completed(owner, ensemble)[0])
+    deadline_seconds(options.deadline_s)
+    # Tasks wait for quota that other work holds. So only a task that exceeds all of it is refused.
+    needed = Amounts.of(demand_of(ensemble))
+    if reasons := broken(limits_of(owner)[0], Amounts(), needed, ensemble.max_runtime_s or None):
+        detail = "; ".join(reason.message for reason in reasons)
+        raise Refusal("quota_exceeded", detail, status=409, hint=reasons[0].hint, reasons=reasons)
+    with transaction.atomic():
+        _demand_place(owner, len(tasks.lines))
+        array = Array.objects.create(
+            id=secrets.token_hex(16),
+            owner=owner,
+            team=options.team,
+            orchestrator=node,
+            name=name_checked(name_of(ensemble, options.name)),
+            at_once=tasks.at_once,
+            retries=options.retries,
+            retry_pause_s=options.retry_pause_s,
+            deadline_s=options.deadline_s,
+            machines=options.machines,
+            agreed=options.agreed,
+            total=len(tasks.lines),
+            created_at=now,
+            ensemble=ensemble_document(ensemble),
+        )
+        ArrayTask.objects.bulk_create(
+            (ArrayTask(array=array, index=index, line=line) for index, line in tasks.lines.items()),
+            batch_size=1_000,
+        )
+        announce(array)
+        series_wake(array.series)
+    return array
+
+
+def _demand_place(owner: Identity, more: int) -> None:
+    """Raise Refusal if the owner may not have another running array, or not so many more tasks."""
+    Identity.objects.select_for_update(no_key=True).filter(pk=owner.pk).values_list("pk").first()
+    held = Array.objects.filter(owner=owner).aggregate(
+        kept=Sum("total", default=0), going=Count("pk", filter=Q(state=ArrayState.RUNNING))
+    )
+    if held["going"] >= NUMBERS.arrays_running_max:
+        detail = f"{owner} has {held['going']} running arrays, which is the limit"
+        raise Refusal("too_many_arrays", detail, status=409, hint="wait for the end of one, or cancel it")
+    if more and held["kept"] + more > NUMBERS.array_tasks_kept_max:
+        detail = f"the arrays of {owner} have {held['kept']:,} tasks, and may have {NUMBERS.array_tasks_kept_max:,}"
+        raise Refusal("too_many_arrays", detail, status=409, hint="delete an array that has ended")
+
+
+def locked(key: str) -> Array | None:
+    """Return an array, locked until the transaction ends. It is locked before any of its deployments."""
+    return Array.objects.select_for_update(no_key=True).defer("ensemble").filter(pk=key).first()
+
+
+def _locked(array: Array) -> Array:
+    if (row := locked(array.pk)) is None:
+        raise not_found("array", array.name)
+    return row
+
+
+@transaction.atomic
+def array_cancel(array: Array, *, by: Identity) -> Array:
+    """Cancel the tasks that wait, and stop those that run. The array ends when they have stopped."""
+    array = _locked(array)
+    if array.ended:
+        raise Refusal(
+            "array_not_running",
+            f"{array.name} has ended: it is {array.state}",
+            status=409,
+            hint="nothing is left to stop",
+        )
+    array.stopping, array.reason = True, f"cancelled by {by}"
+    array.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
+    for row in Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED):
+        stop_ask(row, f"its array was cancelled by {by}", actor=by.did)
+    return _changed(array)
+
+
+@transaction.atomic
+def array_retry(array: Array, *, agreed: bool) -> tuple[Array, int]:
+    """Let the failed and cancelled tasks wait again, with all their retries. Return the array and their number."""
+    array = _locked(array)
+    if array.stopping and not array.ended:
+        detail = f"{array.name} is being cancelled"
+        raise Refusal("array_not_ended", detail, status=409, hint="try again when its tasks have stopped")
+    rest = array.tasks.filter(state__in=(TaskState.FAILED, TaskState.CANCELLED))
+    again = rest.update(state=TaskState.WAITING, failures=0, losses=0, next_at=None, ended_at=None)
+    if not again:
+        return array, 0
+    if array.ended:
+        _demand_place(array.owner, 0)
+        array.started_at = None
+    array.state, array.stopping, array.reason = ArrayState.RUNNING, False, ""
+    array.next_at = array.held_at = array.ended_at = None
+    array.agreed |= agreed
+    return _changed(array), again
+
+
+def _changed(array: Array) -> Array:
+    recount(array)
+    array.save()
+    announce(array)
+    series_wake(array.series)
+    return array
+
+
+def array_delete(array: Array, *, actor: str) -> None:
+    """Delete an ended array with the deployments, logs and results of its tasks."""
+    with transaction.atomic():
+        array = _locked(array)
+        if not array.ended:
+            detail = f"{array.name} still runs: only an array that has ended can be deleted"
+            raise Refusal("array_not_ended", detail, status=409, hint="cancel it first")
+        announce(array)
+        series = array.series
+        array.delete()
+    # These take many transactions. What a killed process leaves is pruned like any other deployment.
+    deployments_delete(Deployment.objects.filter(series=series).values_list("pk", flat=True), actor=actor)
+
+
+def arrays_forget(now: datetime) -> int:
+    """Delete the arrays that ended long ago; return their number."""
+    if not NUMBERS.deployment_kept_s:
+        return 0
+    over = Array.objects.filter(ended_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s))
+    # `deployments_forget` then finds their deployments, which are at least as old.
+    return over.delete()[1].get("deployments.Array", 0)
+
+
+def array_watched(array: Array, by: Identity, now: datetime) -> None:
+    """Note that somebody waits for the end of an array. If that is its owner, they need no notice of it."""
+    stale = array.watched_at is None or now > array.watched_at + WATCH_STEP
+    if stale and array.owner_id == by.pk and not array.ended:
+        Array.objects.filter(pk=array.pk).update(watched_at=now)
+
+
+def recount(array: Array) -> None:
+    """Set the counts of a locked array from its tasks. The caller saves it."""
+    found = dict(array.tasks.filter(state__in=COUNTED).values_list("state").annotate(Count("pk")))
+    array.running, array.done, array.failed, array.cancelled = (found.get(state, 0) for state in COUNTED)
+
+
+def announce(array: Array) -> None:
+    """Update the open pages that show the array."""
+    team = [f"team.{array.team_id}"] if array.team_id else []
+    changed(f"array.{array.pk}", f"identity.{array.owner_id}", f"node.{array.orchestrator_id}", *team)

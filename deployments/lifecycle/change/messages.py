@@ -1,0 +1,181 @@
+"""Requests and responses of the behaviors that change a deployment, or show its versions."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from deployments.lifecycle.change.rules.difference import Difference
+from deployments.lifecycle.change.selectors import Entry
+from deployments.messages import AGREED_SAYS, CONSENT_SAYS, MACHINES_SAYS, PULL_SAYS, DeploymentRequest
+from deployments.placement.consent.rules import Machines
+from deployments.rules.names import NAME_MAX
+from deployments.spec.ensemble.limits import SERVICE_COPIES
+from node.actors.rules.message import Message
+
+# The largest number that every database stores in the column of a version.
+NUMBER_MAX = 2**31 - 1
+ENSEMBLE_SAYS = "The whole ensemble: YAML or JSON text, or an object."
+STRICT_SAYS = "Refuse an ensemble that causes warnings."
+PRICE_SAYS = "The sum for an hour: amounts by currency, unpriced (how many parts have no price), words."
+REPLICAS_SAYS = "The number of copies, by the name of a service."
+SPREAD_SAYS = "Whether the copies of these services go to different machines. Default: as it is."
+KEEP_SAYS = (
+    "A rollback keeps the numbers of copies, and by default passes over versions that only changed those."
+)
+SKIP_SAYS = "A rollback runs no completed task again."
+Replicas = dict[str, Annotated[int, Field(ge=0, le=SERVICE_COPIES.most, strict=True)]]
+
+
+class ChangeOptions(Message):
+    """The options of every request for a new version."""
+
+    note: str = Field("", alias="Note", max_length=200, description="A remark for the history.")
+    base_version: int | None = Field(
+        None,
+        alias="BaseVersion",
+        ge=1,
+        le=NUMBER_MAX,
+        description="The version on which the change is based. If another is wanted by now, the answer is 409.",
+    )
+    canary: int = Field(
+        0, alias="Canary", ge=0, le=1000, description="Pause after so many copies, until promote; 0: never."
+    )
+    deadline_s: float | None = Field(
+        None,
+        alias="DeadlineSeconds",
+        gt=0,
+        description="It goes back after so many seconds without progress; default: 600.",
+    )
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."
+    )
+    agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
+
+
+class UpdateRequest(ChangeOptions):
+    """A deployment, by id or name, and the ensemble of its next version."""
+
+    id: str = Field(alias="EnsembleID")
+    ensemble: str | dict[str, Any] = Field(alias="Ensemble", description=ENSEMBLE_SAYS)
+    pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
+    strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
+
+
+class RollbackRequest(ChangeOptions):
+    """A deployment, by id or name, and the version whose ensemble it gets again."""
+
+    id: str = Field(alias="ID")
+    to: int | None = Field(
+        None, alias="To", ge=1, le=NUMBER_MAX, description="Default: the last version that was up before."
+    )
+    keep_copies: bool = Field(False, alias="KeepCopies", description=KEEP_SAYS)
+    skip_tasks: bool = Field(False, alias="SkipTasks", description=SKIP_SAYS)
+
+
+class ScaleRequest(ChangeOptions):
+    """A deployment, by id or name, and the numbers of copies that some of its services get."""
+
+    id: str = Field(alias="ID")
+    replicas: Replicas = Field(alias="Replicas", min_length=1, description=REPLICAS_SAYS)
+    spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
+
+
+class UpdateResponse(Message):
+    """`OK` means that the version is accepted. Its entry in the history tells how far its update is."""
+
+    ok: bool = Field(True, alias="OK")
+    error: str = Field("", alias="Error")
+    id: str = Field(alias="ID")
+    version: int = Field(alias="Version", description="The number of the version that is wanted now.")
+    changed: bool = Field(alias="Changed", description="False: nothing differs, and no version was made.")
+
+
+class ChangePlanRequest(Message):
+    """An ensemble, the number of an earlier version, or numbers of copies, as the next version of a deployment.
+
+    With none of them, it is the last version that was up before.
+    """
+
+    id: str = Field("", alias="ID", description="The deployment, by id or name. Empty: `Name` says which.")
+    name: str = Field(
+        "",
+        alias="Name",
+        max_length=2 * NAME_MAX + 1,
+        description="Without ID: your deployment of this name, which need not exist; also OWNER/NAME or an id. "
+        "Default: the name that the ensemble gives.",
+    )
+    ensemble: str | dict[str, Any] | None = Field(None, alias="Ensemble", description=ENSEMBLE_SAYS)
+    to: int | None = Field(None, alias="To", ge=1, le=NUMBER_MAX, description="As for a rollback.")
+    keep_copies: bool = Field(False, alias="KeepCopies", description=KEEP_SAYS)
+    skip_tasks: bool = Field(False, alias="SkipTasks", description=SKIP_SAYS)
+    replicas: Replicas | None = Field(None, alias="Replicas", min_length=1, description=REPLICAS_SAYS)
+    spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
+    pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
+    strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."
+    )
+
+
+class ChangePlanResponse(Message):
+    """The difference of a version, and its outlook now."""
+
+    id: str = Field("", alias="ID", description="Empty if the deployment has yet to be created.")
+    name: str = Field(alias="Name")
+    base: Entry | None = Field(None, alias="Base", description="The wanted version, to which it is compared.")
+    to: int | None = Field(None, alias="To", description="For a rollback, the version that comes back.")
+    changed: bool = Field(alias="Changed", description="False: nothing differs.")
+    difference: Difference = Field(alias="Difference")
+    stays: list[str] = Field(
+        default_factory=list, alias="Stays", description="The other things that stay, in words."
+    )
+    notes: list[str] = Field(
+        default_factory=list, alias="Notes", description="Sentences to read first, such as on new volumes."
+    )
+    fits: bool = Field(alias="Fits")
+    reasons: list[dict[str, Any]] = Field(alias="Reasons", description="Every failed check, as in a plan.")
+    price_before: dict[str, Any] = Field(alias="PriceBefore", description=PRICE_SAYS)
+    price_after: dict[str, Any] = Field(alias="PriceAfter", description=PRICE_SAYS)
+    ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
+    second_writer: bool = Field(
+        False,
+        alias="SecondWriter",
+        description="Copies would begin to write to one volume; a note says which.",
+    )
+    consent: list[dict[str, Any]] | None = Field(None, alias="Consent", description=CONSENT_SAYS)
+
+
+class HistoryRequest(DeploymentRequest):
+    """A deployment, by id or name, and a page of its versions."""
+
+    limit: int = Field(100, alias="Limit", ge=1, le=1000)
+    offset: int = Field(0, alias="Offset", ge=0, le=NUMBER_MAX)
+
+
+class HistoryResponse(Message):
+    """The versions, the newest first; `Total` counts all that are kept."""
+
+    id: str = Field(alias="ID")
+    name: str = Field(alias="Name")
+    versions: list[Entry] = Field(alias="Versions")
+    total: int = Field(alias="Total")
+
+
+class DifferenceRequest(DeploymentRequest):
+    """A deployment, by id or name, and two of its versions."""
+
+    before: int | None = Field(
+        None, alias="From", ge=1, le=NUMBER_MAX, description="Default: the last one that was up before `To`."
+    )
+    after: int | None = Field(None, alias="To", ge=1, le=NUMBER_MAX, description="Default: the wanted one.")
+
+
+class DifferenceResponse(Message):
+    """How two versions differ. Those who may not change the deployment get no values."""
+
+    id: str = Field(alias="ID")
+    before: int | None = Field(None, alias="From", description="Left out if `To` is the first version.")
+    after: int = Field(alias="To")
+    difference: Difference = Field(alias="Difference")

@@ -1,0 +1,122 @@
+"""The things of its owner that an ensemble reaches: secrets, volumes, images, logins and allowances."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
+
+from deployments.rules.confinement import allowances_needed
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.spec.ensemble.workload.build import Build
+from deployments.storage.image.rules import BUILT
+from deployments.storage.secret.rules.registries import HUB, images_in, registry_of
+
+# Returns the text of the Dockerfile of a build.
+Dockerfile = Callable[[Build], str]
+_PLAIN = re.compile(r"[A-Za-z0-9][\w.:/@+-]*")
+_ID = re.compile(r"(?:sha256:)?[0-9a-f]{4,64}|sha256:.*")
+
+
+class Kind(StrEnum):
+    """The kind of a thing, as a sentence names it."""
+
+    SECRET = "the secret"  # noqa: S105
+    VOLUME = "the volume"
+    IMAGE = "the image"
+    LOGIN = "the registry login"
+    ALLOWANCE = "the allowance"
+
+
+@dataclass(frozen=True, slots=True)
+class Thing:
+    """Something of the owner. `use` tells apart the uses of one name that do not follow from each other."""
+
+    kind: Kind
+    name: str
+    use: str = ""
+
+
+def reach_of(ensemble: Ensemble, dockerfile: Dockerfile) -> dict[Thing, str]:
+    """Return what an ensemble reaches, each with the path of one place that does."""
+    found = {
+        thing: f"allocations.{name}"
+        for name, spec in ensemble.allocations.items()
+        for thing in _things(spec, dockerfile)
+    }
+    needed = allowances_needed(ensemble_document(ensemble))
+    return found | {Thing(Kind.ALLOWANCE, allowance): path for allowance, path in needed}
+
+
+def _things(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
+    workload = spec.workload
+    # No container sees a login, so it must not become a variable, nor go to another registry.
+    inside = replace(spec, workload=replace(workload, registry_login=None))
+    yield from (Thing(Kind.SECRET, name) for name in secrets_of(inside))
+    for volume in spec.volumes:
+        remote = asdict(replace(volume, mount_destination="", read_only=False, formerly=(), shared=False))
+        use = "" if volume.type == "local" else json.dumps(remote)
+        yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}r")
+        if not volume.read_only:
+            yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}w")
+    images = list(images_of(spec, dockerfile))
+    yield from images
+    if (login := workload.registry_login) and login.secret:
+        hosts = {login.registry or registry_of(one.name) for one in images}
+        yield from (Thing(Kind.LOGIN, login.secret, host) for host in hosts)
+
+
+def images_of(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
+    """Yield the repositories from which an allocation gets images.
+
+    Only the builder knows what a name with variables means. Such a name counts as the same while all of them are.
+    """
+    workload = spec.workload
+    if spec.executor != "docker":
+        return
+    build = workload.build
+    text = dockerfile(build) if build else ""
+    if build and not text:  # it is too large or a link, which the builder may read all the same
+        yield Thing(
+            Kind.IMAGE,
+            "of a Dockerfile that the site cannot read",
+            json.dumps(build.document(), sort_keys=True),
+        )
+    for image in images_in(text) if build else [workload.image]:
+        if _ID.fullmatch(image):
+            yield Thing(Kind.IMAGE, image, "id")
+        elif _PLAIN.fullmatch(image):
+            yield Thing(Kind.IMAGE, _repository(image))
+        else:
+            variables = [line for line in text.splitlines() if "=" in line and not _runs(line)]
+            yield Thing(
+                Kind.IMAGE, image, json.dumps([build and build.args or None, variables], sort_keys=True)
+            )
+
+
+def _runs(line: str) -> bool:
+    return line.upper().startswith(("RUN ", "CMD ", "COPY ", "LABEL ", "HEALTHCHECK "))
+
+
+def _repository(image: str) -> str:
+    """Return the name of an image without tag and digest, and with its registry."""
+    folder, slash, last = image.partition("@")[0].rpartition("/")
+    name, registry = f"{folder}{slash}{last.partition(':')[0]}", registry_of(image)
+    if registry != HUB:
+        return name
+    path = re.sub(r"^[^/]*\.[^/]*/", "", name)
+    return f"{HUB}/{path}" if "/" in path else f"{HUB}/library/{path}"
+
+
+def open_to_all(image: Thing) -> bool:
+    """Say whether an image is one of Docker's official ones, which need no login."""
+    return not image.use and image.name.startswith(f"{HUB}/library/")
+
+
+def unclear(image: Thing) -> bool:
+    """Say whether a name may mean any image that a node keeps for its owner."""
+    return bool(image.use) or image.name.startswith(BUILT)

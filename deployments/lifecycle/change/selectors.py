@@ -1,0 +1,215 @@
+"""Reads the history of deployments, and finds the deployment that `apply` means."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, Final
+from uuid import UUID
+
+from django.db.models import F, QuerySet
+
+from capabilities.models import Identity
+from capabilities.paging import under
+from capabilities.people.naming import full_name, owner_called
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import bound_to
+from deployments.lifecycle.change.rules.difference import Difference, Item, difference
+from deployments.lifecycle.change.rules.standing import Standing, standing
+from deployments.lifecycle.content.files import files_changed
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import DOCUMENTS, Deployment, Update, Version
+from deployments.rules import states
+from deployments.rules.states import GOING_BACK, UpdateState
+from deployments.selectors import ID_SHORT, SHOWN, deployment_get, lacks_on, shared_with, visible_to
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.workload.build import BUILD, CONTEXT
+from deployments.spec.ensemble.workload.files import BUNDLE, FILES
+from deployments.storage.volume.services import unfinished_called
+
+UPDATE: Final = "/dms/node/deployment/update"
+_BUNDLES: Final = re.compile(rf"{BUILD}\.{CONTEXT}|{FILES}\..*\.{BUNDLE}")
+_LONG: Final = ("source", "ensemble")
+
+
+@dataclass(frozen=True, slots=True)
+class Course:
+    """An update from the version `previous` to `version`. `failed` is the id of the instance that did not get ready."""
+
+    version: int
+    previous: int
+    state: UpdateState
+    moves: list[str]  # the ensemble nodes that go to another machine
+    canary: int
+    reason: str
+    reasons: list[dict[str, Any]]
+    failed: str
+    created_at: datetime
+    changed_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A version in the history. One with which the deployment was launched has no `update`."""
+
+    id: UUID
+    deployment_id: str
+    number: int
+    state: Standing
+    wanted: bool
+    author: str
+    author_name: str
+    note: str
+    created_at: datetime
+    update: Course | None = None
+
+
+def versions_visible_to(identity: Identity) -> QuerySet[Version]:
+    """Return the versions of the deployments that an identity may see."""
+    return Version.objects.filter(deployment__in=visible_to(identity).values("pk"))
+
+
+def listed(versions: QuerySet[Version]) -> QuerySet[Version]:
+    """Return versions as `entries_of` needs them, without their documents."""
+    return versions.select_related("deployment").defer(*_LONG, *under("deployment", DOCUMENTS))
+
+
+def entries_of(versions: Iterable[Version]) -> list[Entry]:
+    """Return the entries of `listed` versions."""
+    rows = list(versions)
+    courses = {
+        row.version_id: _course(row)
+        for row in _updates().filter(version__in=rows).exclude(version=F("previous"))
+    }
+    names = dict(Identity.objects.filter(did__in={row.author for row in rows}).values_list("did", "name"))
+    later = Version.objects.filter(deployment__in={row.deployment_id for row in rows})
+    were_up = set(later.filter(follows__in={row.number for row in rows}).values_list("deployment", "follows"))
+
+    def entry(row: Version) -> Entry:
+        deployment, course = row.deployment, courses.get(row.pk)
+        wanted = deployment.version_id == row.pk
+        state = standing(
+            course.state if course else "",
+            wanted=wanted,
+            ended=deployment.status in states.TERMINAL,
+            was_up=deployment.running_at is not None if wanted else (deployment.pk, row.number) in were_up,
+        )
+        author = (row.author, names.get(row.author) or row.author)
+        return Entry(
+            row.pk, deployment.pk, row.number, state, wanted, *author, row.note, row.created_at, course
+        )
+
+    return list(map(entry, rows))
+
+
+def course_of(deployment: Deployment) -> Course | None:
+    """Return the update that is under way."""
+    row = _updates().filter(pk=deployment.update_id).first() if deployment.update_id else None
+    return _course(row) if row else None
+
+
+def _updates() -> QuerySet[Update]:
+    rows = Update.objects.select_related("version", "previous", "failed")
+    return rows.defer(*under("version", _LONG), *under("previous", _LONG), "failed__spec")
+
+
+def _course(row: Update) -> Course:
+    return Course(
+        version=row.version.number,
+        previous=row.previous.number,
+        state=UpdateState(row.state),
+        moves=sorted(row.origins),
+        canary=row.canary,
+        reason=row.reason,
+        reasons=row.reasons,
+        failed=row.failed.instance_id if row.failed else "",
+        created_at=row.created_at,
+        changed_at=row.changed_at,
+    )
+
+
+def version_get(deployment: Deployment, number: int) -> Version:
+    """Return a version by its number. Raise Refusal if there is none, or none any more."""
+    if (found := deployment.versions.filter(number=number).first()) is None:
+        refusal = not_found("version", str(number))
+        refusal.hint = f"{DMS} history {deployment.pk[:ID_SHORT]} lists those that are kept"
+        raise refusal
+    return found
+
+
+def version_before(deployment: Deployment) -> Version:
+    """Return the last version that was up before the newest one that was wanted. Raise Refusal without one."""
+    if deployment.update is not None and deployment.update.state in GOING_BACK:
+        return deployment.version
+    if (number := deployment.version.follows) is None:
+        raise Refusal(
+            "no_earlier_version",
+            f"no version of {deployment.name} was up before version {deployment.version.number}",
+            status=409,
+            hint=f"{DMS} history {deployment.pk[:ID_SHORT]} lists its versions, and --to names one",
+        )
+    return version_get(deployment, number)
+
+
+def may_read(identity: Identity, version: Version) -> bool:
+    """Say whether somebody may read a version. One that is not wanted may hold what its owner has removed since."""
+    deployment = version.deployment
+    return deployment.version_id == version.pk or not lacks_on(identity, deployment, UPDATE)
+
+
+def difference_between(identity: Identity, before: Version | None, after: Version) -> Difference:
+    """Return how two versions differ; values only for those who may read both. Before the first, nothing was."""
+    old = ensemble_in(before.pk) if before else Ensemble()
+    values = all(may_read(identity, one) for one in (before, after) if one)
+    found = difference(old, ensemble_in(after.pk), values=values)
+    return with_files(after.deployment.owner, found) if values else found
+
+
+def with_files(owner: Identity, found: Difference) -> Difference:
+    """Return a difference that names the files which differ, in place of the digests of their folders."""
+
+    def item(one: Item) -> Item:
+        told = {
+            member: f"{member.path.removesuffix(f'.{BUNDLE}')}: {words}"
+            for member in one.members
+            if member.before and member.after and _BUNDLES.fullmatch(member.path)
+            if (words := files_changed(owner, member.before, member.after))
+        }
+        members = tuple(member for member in one.members if member not in told)
+        return replace(one, members=members, causes=(*one.causes, *told.values()))
+
+    return replace(found, allocations=tuple(map(item, found.allocations)))
+
+
+def version_below(version: Version) -> Version | None:
+    """Return the version to which a version is compared by default: the last that was up, else the one before it."""
+    earlier = version.deployment.versions.filter(number__lt=version.number).order_by("-number")
+    return earlier.filter(number=version.follows or 0).first() or earlier.first()
+
+
+def applied_to(identity: Identity, name: str, to: str) -> Deployment | None:
+    """Return the deployment that `apply` changes under this name; None if it has to create one.
+
+    A bare name means only the caller's own. Otherwise whoever shares a deployment would get other people's files.
+    """
+    running = list(unfinished_called(identity, name).filter(pk__in=visible_to(identity))[: SHOWN + 1])
+    if len(running) > 1:
+        ids = ", ".join(f"{row.pk[:ID_SHORT]} ({row.status})" for row in running[:SHOWN])
+        hint = f"choose one with --name and its id; the newest first: {ids}"
+        raise Refusal("ambiguous", f"several of your deployments are called {name}", status=409, hint=hint)
+    if running:
+        return deployment_get(identity, running[0].pk, to)
+    visible, (owner, slash, _) = visible_to(identity), name.partition("/")
+    by_id = len(name) >= ID_SHORT and visible.filter(pk__startswith=name).exists()
+    own = visible.filter(owner=identity, name=name, site="").exists()
+    if own or by_id or bound_to(identity) or (slash and owner_called(owner)):
+        return deployment_get(identity, name, to)
+    for other in visible.filter(shared_with(identity), name=name).select_related("owner")[:SHOWN]:
+        if not lacks_on(identity, other, to):
+            whole = full_name(other.owner, name)
+            hint = f"--name {whole} changes that one; {DMS} deploy creates one of your own"
+            raise Refusal("ambiguous", f"{whole} is shared with you", status=409, hint=hint)
+    return None

@@ -1,0 +1,39 @@
+"""The address of a hook. Its secret is the only login, and its answers are for programs."""
+
+from __future__ import annotations
+
+import math
+
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.utils import timezone
+from django.views.decorators.cache import never_cache
+from django.views.decorators.csrf import csrf_exempt
+
+from capabilities.caller import address_of
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.hook.calls import call_take, hook_at
+from deployments.lifecycle.hook.rules import event_of
+
+
+@csrf_exempt
+@never_cache
+def hook_called(request: HttpRequest, secret: str) -> HttpResponse:
+    """Answer 202 for a call that will be applied, and 200 for one that changes nothing."""
+    if request.method != "POST":  # chat programs fetch the links that people paste
+        refusal = Refusal("method_not_allowed", "a hook takes only POST", status=405, hint="curl -X POST")
+        return _refused(refusal, {"Allow": "POST"})
+    try:
+        hook = hook_at(secret)
+        event = event_of({name.lower(): value for name, value in request.headers.items()}, request.body)
+        call = call_take(hook, event, remote_addr=address_of(request), now=timezone.now())
+    except Refusal as refusal:
+        wait = {"Retry-After": str(math.ceil(NUMBERS.hook_call_s))} if refusal.status == 429 else {}
+        return _refused(refusal, wait)
+    answer = {"call": call.pk, "state": call.state, "reason": call.reason}
+    return JsonResponse(answer, status=202 if call.due_at else 200)
+
+
+def _refused(refusal: Refusal, headers: dict[str, str]) -> JsonResponse:
+    kind = "application/problem+json"
+    return JsonResponse(refusal.problem(), status=refusal.status, content_type=kind, headers=headers)

@@ -1,0 +1,78 @@
+"""Loss and return of a node: notes on the timelines, and what its worker may keep running while it is cut off.
+
+Containers outlive their worker, and the site cannot know whether the machine still runs. So allocations on a lost node
+do not count as failed. When the worker returns, it adopts them or notes how they ended.
+
+The worker may also be alive but cut off from the database. After `job_lease_s` without contact, it ends the
+allocations that would be redeployed (`workers.runtime.fencing`). The site redeploys them `part_lost_s` after it has
+noticed the loss, which is always later. No clocks are compared: the worker counts from before its last report, and
+the site from the moment at which that report was too old.
+
+A worker that returns first removes everything that should no longer run. It does so before its first report, and
+again if it learns that it was lost. Only then does the node accept new work.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from deployments.lifecycle.version.selectors import wanted_in
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.services.timeline import announce, record
+from deployments.services.unconfirmed_ends import confirm_ends_on
+from node.models import Node
+from node.workers.services import beat, newly_lost
+
+
+def note_lost_nodes(now: datetime) -> list[Node]:
+    """Return the nodes that are newly lost, after noting that on the timelines of their deployments."""
+    found = newly_lost(now)
+    for node in found:
+        note_node_lost(node)
+    return found
+
+
+def node_beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
+    """Note a report of the node's worker; return whether the node was lost before, which timelines then show."""
+    back = beat(node, now, starting=starting)
+    if back:
+        note_node_back(node)
+    if back or starting:
+        confirm_ends_on(node)
+    return back
+
+
+def note_node_lost(node: Node) -> None:
+    """Note on the timelines of a node's deployments that it is lost; it may belong to another site."""
+    _tell(node, f"{node.name} is lost, so it is unknown whether this still runs")
+
+
+def note_node_back(node: Node) -> None:
+    """Note on the timelines of a node's deployments that it is back."""
+    _tell(node, f"{node.name} is back")
+
+
+def _tell(node: Node, text: str) -> None:
+    running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
+    for deployment in Deployment.objects.filter(pk__in=running.values("deployment")):
+        names = ", ".join(
+            str(row) for row in running.filter(deployment=deployment).only("ensemble_node", "name")
+        )
+        record(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
+        announce(deployment, [node.pk])
+
+
+def not_redeployed(node: Node) -> set[str]:
+    """Return the allocations of a node that would not be redeployed if it were lost."""
+    rows = (
+        Allocation.objects.filter(node=node)
+        .exclude(status__in=states.ALLOCATION_TERMINAL)
+        .order_by("version_id")
+    )
+    return {
+        key
+        for key, version, name in rows.values_list("pk", "version_id", "name")
+        if not wanted_in(version)[name].fenced
+    }

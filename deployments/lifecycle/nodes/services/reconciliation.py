@@ -1,0 +1,61 @@
+"""Repairs of the ledger and the reserved ports where they do not match the allocations."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from django.db import transaction
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation
+from deployments.placement.bids.services.locks import PREFIX
+from deployments.rules import states
+from node.machine.services import ledger
+from node.machine.services.hardware import node_event
+from node.models import Node, PortReservation, Reservation
+
+
+def leftovers_mend(node: Node, now: datetime) -> list[str]:
+    """Free ledger lines and ports of ended allocations, and add the missing lines of running ones.
+
+    Return a sentence for each repair; each is also an event of the node. Lines younger than a minute are left alone,
+    because another process may be working on them.
+    """
+    old = now - timedelta(seconds=NUMBERS.sweep_idle_s)
+    # Lines that are reserved for a bid have no allocation, and expire by themselves.
+    kept = Reservation.objects.filter(allocation_id__startswith=PREFIX, expires_at__gt=now)
+    alive = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
+    stray: set[str] = set()
+    for rows in (Reservation.objects, PortReservation.objects):
+        gone = rows.filter(node=node, created_at__lt=old).exclude(allocation_id__in=alive.values("pk"))
+        gone = gone.exclude(allocation_id__in=kept.values("allocation_id"))
+        stray |= set(gone.values_list("allocation_id", flat=True))
+    if stray:
+        ledger.release(stray)
+    repairs = [f"{key} has ended or is gone: its resources are freed" for key in sorted(stray)]
+    counted = Reservation.objects.filter(node=node).values("allocation_id")
+    uncounted = alive.filter(status=Allocation.Status.RUNNING, started_at__lt=old).exclude(pk__in=counted)
+    for allocation in uncounted:
+        _count(node, allocation)
+        repairs.append(f"{allocation.pk} runs without a line in the ledger: it is counted again")
+    for text in repairs:
+        node_event(node, "ledger", text)
+    return repairs
+
+
+def _count(node: Node, allocation: Allocation) -> None:
+    granted = allocation.resources
+    with transaction.atomic():
+        Reservation.objects.get_or_create(
+            allocation_id=allocation.pk,
+            defaults={
+                "node": node,
+                "owner_id": allocation.owner_id,
+                "deployment_id": allocation.deployment_id,
+                "state": Reservation.State.ALLOCATED,
+                "cpu_centicores": granted.cpu_centicores,
+                "ram_bytes": granted.ram_bytes,
+                "disk_bytes": granted.disk_bytes,
+                "gpus": [gpu.document() for gpu in granted.gpus],
+            },
+        )

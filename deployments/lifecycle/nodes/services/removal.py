@@ -1,0 +1,73 @@
+"""The removal of a worker node that will not come back: its work ends, and its row stays for the history.
+
+If it comes back after all, its worker finds that its allocations have ended, and removes what still runs.
+"""
+
+from __future__ import annotations
+
+from django.db import transaction
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.models import Allocation
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
+from deployments.services.stop import ADVANCE, fail_ask
+from deployments.services.timeline import record
+from node.actors.registry import Call
+from node.machine.services.hardware import node_event
+from node.models import Node, Onboarding
+from node.selectors import host_node
+from node.wake import wake
+from node.workers.selectors import away_since
+from node.workers.services import leave
+
+
+def node_give_up(call: Call, *, force: bool) -> int:
+    """End all allocations of the node and return their number.
+
+    Raise Refusal if its worker runs, or if it has work and `force` is false.
+    """
+    node = call.node
+    _refuse(node, call)
+    left = list(with_all(Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)))
+    if left and not force:
+        raise Refusal(
+            "work_is_running",
+            f"{len(left)} allocations were on {node.name}: " + ", ".join(str(row) for row in left[:20]),
+            status=409,
+            hint="wait until it is back, or use Force (--force), which ends their deployments as failed",
+            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in left),
+        )
+    why = f"its node {node.name} was given up"
+    for row in left:
+        with transaction.atomic():
+            fail_ask(row.deployment, why)
+            record(row.deployment, EventKind.SHUTDOWN, f"shutdown because {why}", actor=call.invoker.did)
+            wake(ADVANCE, row.deployment_id, queue="orchestrator")
+            row.desired = states.Desired.RETIRE
+            Allocation.objects.filter(pk=row.pk).update(desired=row.desired)
+            allocation_ended(row, Ending(Cause.GONE, why))
+    with transaction.atomic():
+        leave(node, call.now)
+        Onboarding.objects.filter(node=node).delete()
+        node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
+    return len(left)
+
+
+def _refuse(node: Node, call: Call) -> None:
+    if node.pk == host_node().pk:
+        raise Refusal(
+            "own_site", f"{node.name} is the host node of the site", status=409, hint="name a worker node"
+        )
+    if node.last_seen_at is not None and away_since(node, call.now) is None:
+        raise Refusal(
+            "node_is_there",
+            f"the worker of {node.name} runs",
+            status=409,
+            hint=f"drain it with {DMS} drain --node NAME, then run {DMS} worker leave on that machine",
+        )

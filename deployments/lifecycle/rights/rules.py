@@ -1,0 +1,58 @@
+"""The two sets of rights that containers have, and the warnings about the tight one.
+
+Docker's default set has 14 kernel capabilities. The tight set lacks those in DROPPED: NET_RAW can forge packets on the
+bridge, MKNOD and SYS_CHROOT have a long history in escapes, and AUDIT_WRITE writes into the host's audit log. It also
+has `no-new-privileges`, so that no program gains rights by its setuid bit or its file capabilities.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+from capabilities.rules.product import DMS
+from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.problems import Problem
+from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, Way
+
+DROPPED: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
+# The path of the warnings. They have no line, because the placement causes them and not the text.
+PATH: Final = "rights"
+LACKS: Final = f"without {', '.join(DROPPED)} and with no-new-privileges, so chroot, sudo and ping may fail"
+
+
+class Rights(StrEnum):
+    """The set that an instance got when it was placed."""
+
+    EARLIER = ""  # the tight set, which earlier releases gave to everybody
+    TIGHT = "tight"
+    DEFAULT = "default"
+    ALLOWED = "allowed"  # the default set, for as long as its owner has the allowance
+
+    @property
+    def are_default(self) -> bool:
+        """Whether this is Docker's default set."""
+        return self in (Rights.DEFAULT, Rights.ALLOWED)
+
+
+MAY_BE_TIGHT: Final = Problem(
+    PATH,
+    0,
+    0,
+    f"if another site runs them, containers get tight rights: they run {LACKS}",
+    f"its administrator lifts that with {Way(EVERYBODY).command([DEFAULT_RIGHTS])}; "
+    f"{DMS} plan shows where they would run",
+)
+
+
+def feels_rights(spec: AllocationSpec) -> bool:
+    """Say whether the two sets differ for an allocation."""
+    return spec.executor == "docker" and not spec.workload.privileged
+
+
+def tight_warning(machine: str, way: Way) -> Problem:
+    """Return the warning that containers have the tight set on a machine."""
+    said = f"containers have tight rights on {machine}: they run {LACKS}"
+    return Problem(
+        PATH, 0, 0, said, f"for Docker's default rights in the next version, {way.to(DEFAULT_RIGHTS)}"
+    )

@@ -1,0 +1,115 @@
+"""The behavior that runs a command as a service of a deployment would."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from capabilities.rules.refusal import Refusal
+from deployments import gate
+from deployments.given import read_given
+from deployments.lifecycle.run.rules import Command
+from deployments.lifecycle.run.services import machines_beside, one_off_given
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.messages import MACHINES_SAYS
+from deployments.models import Deployment
+from deployments.placement.consent.rules import Machines
+from deployments.rules.names import name_of
+from deployments.selectors import deployment_get
+from deployments.submit import deployment_submit
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+
+Words = Annotated[list[str], Field(default_factory=list, max_length=10_000)]
+
+
+class RunRequest(Message):
+    """A service, and what to do otherwise than it does. At least one of `ID` and `Ensemble` is needed."""
+
+    id: str = Field("", alias="ID", description="Id or name of the deployment; empty: it runs on its own.")
+    ensemble: str | dict[str, Any] | None = Field(
+        None, alias="Ensemble", description="Has the service; default: the deployment's wanted version."
+    )
+    service: str = Field(alias="Service", min_length=1, max_length=200)
+    command: Words = Field(alias="Command", description="Default: that of the service.")
+    entrypoint: Words = Field(alias="Entrypoint", description="Default: that of the service.")
+    environment: Words = Field(alias="Environment", description="KEY=VALUE, as in an ensemble.")
+    results: Words = Field(alias="Results", description="Paths that the site keeps after the end.")
+    stdin: bool = Field(False, alias="Stdin", description="The command waits for its standard input.")
+    no_dependencies: bool = Field(
+        False, alias="NoDependencies", description="Run it even if what the service depends on is not ready."
+    )
+    name: str = Field("", alias="Name", max_length=200, description="Default: DEPLOYMENT-SERVICE-run.")
+    queue: bool = Field(False, alias="Queue", description="Wait if its node has no room now.")
+    deadline_s: float | None = Field(None, alias="DeadlineSeconds", description="It must run by then.")
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as the deployment."
+    )
+    agreed: bool = Field(False, alias="Agreed", description="Run it although its price is above the limit.")
+
+
+class RunResponse(Message):
+    """The new deployment, whose only allocation is the task."""
+
+    ensemble_id: str = Field(alias="EnsembleID")
+
+
+@behavior(
+    "/dms/node/deployment/run",
+    request=RunRequest,
+    response=RunResponse,
+    changes=True,
+    audit="run a command as {Service}[ of {ID:deployment}]",
+)
+def deployment_run(call: Call, request: RunRequest) -> RunResponse:
+    """Run a command with the image, variables, secrets, volumes and network of a service, on its node.
+
+    The command is a deployment of its own, so the service's deployment does not change.
+    """
+    deployment = _own(call, request.id) if request.id else None
+    if request.ensemble is not None:
+        ensemble = read_given(request.ensemble).parsed.required()
+    elif deployment is not None:
+        ensemble = ensemble_in(deployment.version_id)
+    else:
+        raise Refusal("invalid_request", "give ID or Ensemble", hint="one of them has to have the service")
+    command = Command(
+        words=request.command,
+        entrypoint=request.entrypoint,
+        environment=request.environment,
+        results=request.results,
+        stdin=request.stdin,
+    )
+    given = one_off_given(
+        call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
+    )
+    machines = request.machines or machines_beside(deployment)
+    work = gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required(), machines=machines)
+    gate.ask(work, agreed=request.agreed, queue=request.queue)
+    project = deployment.name if deployment else name_of(ensemble)
+    made = deployment_submit(
+        owner=call.invoker,
+        node=call.node,
+        ensemble=given,
+        now=call.now,
+        deadline_s=request.deadline_s,
+        name=request.name or f"{project[:30]}-{request.service[:25]}-run",
+        queue=request.queue,
+        machines=machines,
+    )
+    return RunResponse(ensemble_id=made.pk)
+
+
+def _own(call: Call, key: str) -> Deployment:
+    """Return a deployment of the caller. Even an administrator's command would get other volumes and secrets."""
+    deployment = deployment_get(call.invoker, key, to=call.path)
+    if deployment.owner_id != call.invoker.pk:
+        raise Refusal(
+            "not_authorized",
+            f"only {deployment.owner} may run a command with the volumes and secrets of {deployment.name}",
+            status=403,
+            hint="exec runs a command inside a service",
+            capability=call.path,
+        )
+    return deployment

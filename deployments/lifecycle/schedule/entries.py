@@ -1,0 +1,71 @@
+"""Schedules and runs as behaviors and pages show them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.lifecycle.schedule.messages import RunEntry, ScheduleEntry
+from deployments.lifecycle.schedule.selectors import last_runs
+from deployments.models import Schedule, ScheduleRun
+from deployments.rules.states import RunState
+from deployments.spec.ensemble.model import IfMissed, IfRunning
+from node.pages.rules.states import shown_state
+from node.periodic.hours import Hours
+from node.periodic.rules import Recurrence
+
+NEXT_SHOWN: Final = 5
+RUNS_IN_A_LINE: Final = 5
+ALL_RUNS: Final = 2 * NUMBERS.schedule_runs_kept + NUMBERS.schedule_waiting_max
+
+
+def entries_of(
+    schedules: Sequence[Schedule], now: datetime, *, runs: int = RUNS_IN_A_LINE
+) -> list[ScheduleEntry]:
+    """Return schedules with so many of their newest runs, in one query."""
+    last = last_runs(schedules, runs) if schedules else {}
+    return [_entry(one, [run_entry(run) for run in last.get(one.pk, ())], now) for one in schedules]
+
+
+def _entry(schedule: Schedule, runs: list[RunEntry], now: datetime) -> ScheduleEntry:
+    if schedule.service_id:
+        hours = Hours.parse(schedule.when, schedule.time_zone)
+        words, times = hours.words, [one.begin for one in hours.periods(now) if one.begin > now]
+    else:
+        recurrence = Recurrence.parse(schedule.when, schedule.time_zone)
+        words, times = recurrence.words, [schedule.next_at, *recurrence.coming(schedule.next_at, NEXT_SHOWN)]
+    return ScheduleEntry(
+        id=schedule.pk,
+        name=schedule.name,
+        owner=str(schedule.owner),
+        team=str(schedule.team or ""),
+        service=schedule.service_id or "",
+        when=schedule.when,
+        time_zone=schedule.time_zone,
+        words=words,
+        if_running=IfRunning(schedule.if_running),
+        if_missed=IfMissed(schedule.if_missed),
+        paused=schedule.paused,
+        next_times=[] if schedule.paused else times[:NEXT_SHOWN],
+        runs=runs,
+    )
+
+
+def run_entry(run: ScheduleRun) -> RunEntry:
+    """Return a run, with the state and the reason of its deployment if it has one."""
+    made = run.deployment
+    if made is None or made.delete_wanted:
+        reason = run.reason or ("it waits for its turn" if run.state == RunState.WAITING else "")
+        return RunEntry(due_at=run.due_at, state=run.state, reason=reason, asked_by=run.asked_by)
+    return RunEntry(
+        due_at=run.due_at,
+        state=shown_state(made.status, made.outcome, queued=made.queued_at is not None).lower(),
+        reason=made.reason,
+        asked_by=run.asked_by,
+        deployment=made.pk,
+        took_s=(made.completed_at - made.running_at).total_seconds()
+        if made.completed_at and made.running_at
+        else None,
+    )

@@ -1,0 +1,96 @@
+"""Stops a service at the end of its hours, and starts it again at their beginning."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.sharing.teams import demand_rights
+from deployments.engine.advance import locked as deployment_locked
+from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.schedule import checks
+from deployments.lifecycle.schedule.rules import CORRECTION
+from deployments.lifecycle.schedule.runs import locked, runs_prune
+from deployments.models import Deployment, Schedule, ScheduleRun
+from deployments.placement.price.services import limit_of, total_of
+from deployments.rules import states
+from deployments.rules.states import RunState, UpdateState
+from deployments.services.stop import stop_ask
+from node.periodic.hours import Hours
+
+# A version that comes outside the hours runs for so long, so that its author sees whether it works.
+TRIAL: Final = timedelta(minutes=1)
+AGAIN: Final = timedelta(minutes=1)
+AWAIT_A_PERSON: Final = (UpdateState.PAUSED, UpdateState.HALTED)
+
+
+def hours_keep(key: str, service_id: str, now: datetime) -> None:
+    """Start or stop the service as its hours say now. Until their next edge, people's own starts and stops hold."""
+    with transaction.atomic():
+        service, schedule = deployment_locked(service_id), locked(key)
+        if service is None or schedule is None or schedule.paused:
+            return
+        if now < schedule.next_at and schedule.reckoned_at <= now + CORRECTION:
+            return
+        if not schedule.agreed_limit:  # its version is new, and its author has just agreed to the price
+            schedule.agreed_limit = str(limit_of(schedule.owner) or "none")
+        period = Hours.parse(schedule.when, schedule.time_zone).periods(now)[0]
+        if period.begin <= now:
+            done, edge = _open(schedule, service, period.begin, now), period.end
+        else:
+            done, edge = _close(schedule, service, now), period.begin
+        schedule.next_at, schedule.reckoned_at = edge if done else min(edge, now + AGAIN), now
+        schedule.save(update_fields=["next_at", "reckoned_at", "resting", "agreed_limit"])
+        checks.schedule_announce(schedule)
+    runs_prune(schedule)
+
+
+def _close(schedule: Schedule, service: Deployment, now: datetime) -> bool:
+    """Stop the service; return False if that has to wait for a new version."""
+    if service.stopping or service.status in states.TERMINAL:
+        return True
+    updating = service.update is not None and service.update.state not in AWAIT_A_PERSON
+    if service.queued_at is None and (
+        updating or service.running_at is None or now < service.running_at + TRIAL
+    ):
+        return False
+    stop_ask(service, "it is outside its hours, and starts again when they begin", actor=schedule.owner.did)
+    schedule.resting = True
+    return True
+
+
+def _open(schedule: Schedule, service: Deployment, due_at: datetime, now: datetime) -> bool:
+    """Start the service if its hours have stopped it; return False if that has to be tried again."""
+    if schedule.resting and service.stopping and service.status not in states.TERMINAL:
+        return False
+    if not schedule.resting or service.status not in states.TERMINAL or service.delete_wanted:
+        schedule.resting = False
+        return True
+    later = schedule.owner.deployments.filter(
+        name=service.name, site="", created_at__gt=service.completed_at or now
+    )
+    state, reason = RunState.STARTED, ""
+    if later.filter(delete_wanted=False).exists():
+        state, reason = RunState.SKIPPED, "a newer deployment has taken its name"
+    else:
+        try:
+            _start(schedule, service, now)
+        except Refusal as refusal:
+            state, reason = RunState.REFUSED, refusal.told
+            checks.refusal_tell(schedule, refusal)
+    ScheduleRun.objects.update_or_create(
+        schedule=schedule, due_at=due_at, asked_by="", defaults={"state": state, "reason": reason}
+    )
+    schedule.resting = state is RunState.REFUSED
+    return not schedule.resting
+
+
+def _start(schedule: Schedule, service: Deployment, now: datetime) -> None:
+    demand_rights(schedule.owner, schedule.team, checks.START)
+    price = total_of(service)  # its allocations return to their nodes
+    checks.demand_price(schedule, price, agreed=price)
+    deployment_start(service.pk, actor=schedule.owner.did, name="its hours", now=now)
+    checks.refusal_over(schedule)

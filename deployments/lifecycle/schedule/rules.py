@@ -1,0 +1,141 @@
+"""Decides which due times get a run, and whether the price of a run needs its owner."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from itertools import islice
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.rules.states import RunState
+from deployments.spec.ensemble.model import AllocationType, Ensemble, IfMissed, IfRunning, Timing
+from node.capability.rules.money import Money, Total
+from node.periodic.rules import Recurrence, zone_named
+
+# As in Debian's cron, a clock that goes back further has been corrected, and its new time counts at once.
+CORRECTION: Final = timedelta(hours=3)
+DUE_AT: Final = "DMS_SCHEDULED_AT"
+STILL_RUNS: Final = "the run before it had not ended"
+# The words for the choices of a schedule. The first of each is the default.
+CHOICES: Final = {
+    "if_running": {
+        IfRunning.SKIP: "Skip the new run",
+        IfRunning.QUEUE: "Start it after the last one",
+        IfRunning.REPLACE: "Stop the last one",
+    },
+    "if_missed": {
+        IfMissed.ONCE: "Run once",
+        IfMissed.SKIP: "Wait for the next time",
+        IfMissed.ALL: "Run for each missed time",
+    },
+}
+_TICK: Final = timedelta(microseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Due:
+    """A row to write for a due time. A missed one stands for all missed times up to the next row."""
+
+    at: datetime
+    state: RunState
+    reason: str = ""
+
+
+def recurrence_of(timing: Timing) -> Recurrence:
+    """Return the times of a schedule; raise Refusal if they are unclear or too frequent."""
+    found = Recurrence.parse(timing.schedule, timing.time_zone)
+    if 0 < found.every_s < NUMBERS.schedule_every_min_s:
+        hint = f"choose at least {NUMBERS.schedule_every_min_s:g}s, or run a service that loops"
+        raise Refusal("invalid_schedule", f"{found.text} is too often: each run is a deployment", hint=hint)
+    return found
+
+
+def same_times(written: Timing, stored: Timing) -> bool:
+    """Say whether the times in an ensemble's text are still those of its schedule."""
+    if not written.schedule:
+        return False
+    found = Recurrence.parse(written.schedule, written.time_zone)
+    return replace(written, schedule=found.text, time_zone=found.zone) == stored
+
+
+def in_zone(moments: Iterable[datetime], zone: str) -> list[tuple[datetime, str]]:
+    """Return each moment with its text by the clock of a time zone: "Sun 28 Mar 2027, 03:00 CEST"."""
+    local = (moment.astimezone(zone_named(zone)) for moment in moments)
+    return [
+        (one, f"{one:%a} {one.day} {one:%b %Y, %H:%M}{f'{one::%S}' * bool(one.second)} {one:%Z}")
+        for one in local
+    ]
+
+
+def dues(timing: Timing, first: datetime, now: datetime, *, running: bool, waiting: int) -> list[Due]:
+    """Return the rows for the due times from `first` up to `now`, the oldest first.
+
+    `running`: an earlier run has not ended. `waiting`: so many wait for their start.
+    """
+    recurrence = Recurrence.parse(timing.schedule, timing.time_zone)
+    last = recurrence.latest(first, now) or first
+    late = now - last > timedelta(seconds=NUMBERS.schedule_late_s)
+    room = max(0, NUMBERS.schedule_waiting_max - waiting)
+    if timing.if_missed is IfMissed.ALL and (late or last > first):
+        wanted = _newest(recurrence, first, last, room)
+    elif timing.if_missed is IfMissed.SKIP and late:
+        wanted = []
+    else:
+        return [*_missed(recurrence, first, [last], last), _alone(timing, last, running or waiting > 0, room)]
+    return [*_missed(recurrence, first, wanted, last), *(Due(at, RunState.WAITING) for at in wanted)]
+
+
+def _alone(timing: Timing, at: datetime, busy: bool, room: int) -> Due:
+    if busy and timing.if_running is IfRunning.SKIP:
+        return Due(at, RunState.SKIPPED, STILL_RUNS)
+    if not room and timing.if_running is IfRunning.QUEUE:
+        return Due(at, RunState.SKIPPED, f"{NUMBERS.schedule_waiting_max} runs were waiting already")
+    return Due(at, RunState.WAITING)
+
+
+def _newest(recurrence: Recurrence, first: datetime, last: datetime, most: int) -> list[datetime]:
+    found: list[datetime] = []
+    at: datetime | None = last
+    while at is not None and len(found) < most:
+        found.append(at)
+        at = recurrence.latest(first - _TICK, at - _TICK) if at > first else None
+    return found[::-1]
+
+
+def _missed(recurrence: Recurrence, first: datetime, wanted: Sequence[datetime], last: datetime) -> list[Due]:
+    until = wanted[0] - _TICK if wanted else last
+    if until < first:
+        return []
+    most = 1_000
+    more = sum(1 for _ in islice(recurrence.between(first, until), most))
+    times = f"this time and {'at least ' * (more == most)}{more} more" if more else "this time"
+    return [Due(first, RunState.MISSED, f"the site was down, or its clock jumped, at {times}")]
+
+
+def hangs(lasted: timedelta, earlier: Iterable[timedelta]) -> bool:
+    """Say whether a run has lasted for a minute, and twice as long as any completed one before it."""
+    return lasted > max([timedelta(minutes=1), *(2 * one for one in earlier)])
+
+
+def price_fault(total: Total, limit: Money | None, agreed_limit: str, agreed: Total) -> str:
+    """Return why a run is too dear; empty if it is not. An agreement holds until the limit changes."""
+    if limit is None or not total.above(limit) or (agreed_limit == str(limit) and not total.exceeds(agreed)):
+        return ""
+    return f"it costs {total.words}; the owner's limit is {limit.words} an hour"
+
+
+def endless(ensemble: Ensemble, timing: Timing) -> list[str]:
+    """Return the services that keep a run from ever ending, so that no further run would start."""
+    if ensemble.max_runtime_ns or timing.if_running is IfRunning.REPLACE:
+        return []
+    awaited = {name for spec in ensemble.allocations.values() for name in spec.depends_on}
+    return [
+        name
+        for name, spec in ensemble.allocations.items()
+        if spec.type == AllocationType.SERVICE
+        and not spec.max_runtime_ns
+        and (not spec.may_complete or name in awaited)
+    ]

@@ -1,0 +1,31 @@
+"""Keeps the hours of a deployment equal to those of its wanted version. `deployments/lifecycle/schedule` acts on them."""
+
+from __future__ import annotations
+
+from django.utils import timezone
+
+from deployments.models import Deployment, Schedule
+from deployments.spec.ensemble.model import Ensemble
+
+
+def hours_follow(deployment: Deployment, ensemble: Ensemble) -> None:
+    """Store or delete the hours of a locked deployment, and make them due. A job follows its orchestrator instead."""
+    if deployment.site or deployment.series or not ensemble.timing.hours:
+        Schedule.objects.filter(service=deployment).delete()
+        return
+    now = timezone.now()
+    values = {
+        "owner_id": deployment.owner_id,
+        "name": deployment.name,
+        "when": ensemble.timing.hours,
+        "time_zone": ensemble.timing.time_zone or "UTC",
+        "next_at": now,
+        "reckoned_at": now,
+        "agreed_limit": "",
+    }
+    Schedule.objects.update_or_create(service=deployment, defaults=values)
+
+
+def rest_end(deployment: Deployment) -> bool:
+    """Keep its hours from starting a deployment that a person stops. Return whether they would have."""
+    return bool(Schedule.objects.filter(service=deployment, resting=True).update(resting=False))

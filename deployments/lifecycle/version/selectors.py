@@ -1,0 +1,79 @@
+"""Reads versions. A version never changes, so the last ones are kept, parsed. Callers must not change them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from uuid import UUID
+
+from django.db.models import F, Q, QuerySet, Window
+from django.db.models.functions import RowNumber
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation, Deployment, Update, Version
+from deployments.rules.events import EventKind
+from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, Status, UpdateState
+from deployments.rules.versions import Wanted, only, outline
+from deployments.spec.ensemble.document import allocation_of, ensemble_of
+from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+
+KEPT = 128
+
+
+@lru_cache(maxsize=KEPT)
+def ensemble_in(version_id: UUID) -> Ensemble:
+    """Return the ensemble of a version."""
+    return ensemble_of(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
+
+
+def readable(version_id: UUID) -> Ensemble | None:
+    """Return the ensemble of a version, or None if it cannot be read. Such work must still be shown and stopped."""
+    try:
+        return ensemble_in(version_id)
+    except ValueError:
+        return None
+
+
+@lru_cache(maxsize=KEPT)
+def wanted_in(version_id: UUID) -> Mapping[str, Wanted]:
+    """Return the allocations of a version, by name."""
+    return outline(ensemble_in(version_id))
+
+
+def ensembles_of(rows: Iterable[Allocation]) -> list[Ensemble]:
+    """Return what these instances run: for each round, its version with only their allocations."""
+    names: dict[tuple[UUID, int], list[str]] = {}
+    for row in rows:
+        names.setdefault((row.version_id, row.round), []).append(row.name)
+    return [only(ensemble_in(version_id), listed) for (version_id, _), listed in names.items()]
+
+
+def versions_in_use(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
+    """Return the versions that these deployments want, and those to which their updates may go back."""
+    return Version.objects.filter(
+        Q(pk__in=deployments.values("version")) | Q(pk__in=deployments.values("update__previous"))
+    )
+
+
+def earlier_in_use(deployments: QuerySet[Deployment]) -> Iterator[tuple[str, AllocationSpec]]:
+    """Yield what instances of other versions run or may start again, each with its deployment."""
+    rows = Allocation.objects.filter(deployment__in=deployments).exclude(version=F("deployment__version"))
+    rows = rows.exclude(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
+    for deployment, name, spec in rows.values_list("deployment", "name", "spec").iterator():
+        yield deployment, allocation_of(name, spec)
+
+
+def versions_kept(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
+    """Return the last versions of each of these deployments. Those that never were up do not count."""
+    failed = Update.objects.filter(state__in=UPDATE_ENDED - {UpdateState.DONE})
+    rows = Version.objects.filter(deployment__in=deployments).exclude(pk__in=failed.values("version"))
+    place = Window(RowNumber(), partition_by="deployment", order_by="-number")
+    last = rows.annotate(place=place).filter(place__lte=NUMBERS.versions_kept)
+    return Version.objects.filter(pk__in=last.values("pk"))
+
+
+def has_run(deployment: Deployment) -> bool:
+    """Say whether a deployment has ever been Running. `running_at` tells only of its last start."""
+    if deployment.running_at is not None:
+        return True
+    return deployment.events.filter(kind=EventKind.STATUS, data__to=Status.RUNNING).exists()

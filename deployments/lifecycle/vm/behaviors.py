@@ -1,0 +1,156 @@
+"""Behaviors that start, stop and list single virtual machines. Each one is a deployment."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from capabilities.rules.refusal import Refusal
+from deployments import gate
+from deployments.given import read_given
+from deployments.lifecycle.container.behaviors import container_stop
+from deployments.lifecycle.container.messages import ContainerStopRequest
+from deployments.lifecycle.container.rules import allocation_id, tree
+from deployments.lifecycle.container.selectors import own_item, own_rows
+from deployments.lifecycle.vm.messages import (
+    VmImageAddRequest,
+    VmImageDeleteRequest,
+    VmImageDeleteResponse,
+    VmImageItem,
+    VmImageListRequest,
+    VmImageListResponse,
+    VmListRequest,
+    VmListResponse,
+    VmPort,
+    VmStartRequest,
+    VmStartResponse,
+    VmStopRequest,
+    VmStopResponse,
+)
+from deployments.models import VmImage
+from deployments.rules.sharing import Level
+from deployments.spec.ensemble.model import AllocationType
+from deployments.storage.image.services import VM, image_add, image_delete
+from deployments.submit import deployment_submit
+from node.actors.registry import Call, behavior
+from node.machine.services.ledger import IMAGES
+from node.selectors import host_node
+from node.wake import node_queue, wake
+
+
+@behavior(
+    "/dms/node/vm/start/custom",
+    request=VmStartRequest,
+    response=VmStartResponse,
+    changes=True,
+    audit="start a virtual machine",
+)
+def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
+    """Run one virtual machine: submit a deployment of one allocation, which is placed and started in the background."""
+    asked = request.execution
+    name = asked.job_id or VM
+    ensemble = tree(
+        name,
+        executor=asked.engine.type,
+        kind=AllocationType.SERVICE,
+        execution=asked.engine.params,
+        resources={part: _sized(members) for part, members in asked.resources.items()},
+        ports=[_port(port) for port in asked.ports],
+    )
+    given = read_given(ensemble)
+    gate.ask(
+        gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required()), agreed=request.agreed
+    )
+    deployment = deployment_submit(owner=call.invoker, node=call.node, ensemble=given, now=call.now)
+    return VmStartResponse(ensemble_id=deployment.pk, allocation_id=allocation_id(deployment.pk, name))
+
+
+@behavior(
+    "/dms/node/vm/stop",
+    request=VmStopRequest,
+    response=VmStopResponse,
+    changes=True,
+    audit="stop the virtual machine {ExecutionID}",
+    share=Level.MANAGE,
+)
+def vm_stop(call: Call, request: VmStopRequest) -> VmStopResponse:
+    """Press the power button of a virtual machine, and cut its power if it does not end in time."""
+    container_stop(call, ContainerStopRequest(execution_id=request.execution_id, execution_type=VM))
+    return VmStopResponse()
+
+
+@behavior("/dms/node/vm/list", request=VmListRequest, response=VmListResponse)
+def vm_list(call: Call, request: VmListRequest) -> VmListResponse:
+    """List the virtual machines on this node, also those of ensembles. Administrators see those of others, too."""
+    return VmListResponse(vms=[own_item(row) for row in own_rows(call, VM)])
+
+
+@behavior(
+    "/dms/node/vm/image/add",
+    request=VmImageAddRequest,
+    response=VmImageItem,
+    changes=True,
+    audit="add the disk image {Name}",
+)
+def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
+    """Keep a disk image under a name of the caller. All ensembles on this site can use it."""
+    if bool(request.url) == bool(request.bundle) or bool(request.url) != bool(request.checksum):
+        raise Refusal("invalid_request", "give either Bundle, or URL and Checksum", status=422)
+    row = image_add(
+        owner=call.invoker,
+        name=request.name,
+        url=request.url,
+        checksum=request.checksum,
+        bundle=request.bundle,
+    )
+    if request.url:
+        wake(IMAGES, queue=node_queue(host_node().pk))
+    return _item(row)
+
+
+@behavior("/dms/node/vm/image/list", request=VmImageListRequest, response=VmImageListResponse)
+def vm_image_list(call: Call, request: VmImageListRequest) -> VmImageListResponse:
+    """List the disk images that the site keeps for virtual machines."""
+    return VmImageListResponse(images=[_item(row) for row in VmImage.objects.select_related("owner")])
+
+
+@behavior(
+    "/dms/node/vm/image/delete",
+    request=VmImageDeleteRequest,
+    response=VmImageDeleteResponse,
+    changes=True,
+    audit="delete the disk image {Name}",
+)
+def vm_image_delete(call: Call, request: VmImageDeleteRequest) -> VmImageDeleteResponse:
+    """Delete a disk image that the caller has added. Virtual machines that use it stay."""
+    return VmImageDeleteResponse(name=image_delete(call.invoker, request.name).name)
+
+
+def _item(row: VmImage) -> VmImageItem:
+    return VmImageItem(
+        name=row.name,
+        owner=row.owner.did if row.owner else "",
+        owner_name=str(row.owner or ""),
+        url=row.url,
+        checksum=row.checksum,
+        bundle=row.bundle,
+        size_bytes=row.size_bytes,
+        state=row.state,
+        progress=row.progress,
+        created_at=row.created_at.isoformat(),
+    )
+
+
+def _sized(members: object) -> object:
+    """Return the members of a resource, with a size in bytes as a text with its unit."""
+    if not isinstance(members, Mapping):
+        return members
+    found: dict[str, Any] = dict(members)
+    if isinstance(found.get("size"), int | float):
+        found["size"] = f"{int(found['size'])}B"
+    return found
+
+
+def _port(port: VmPort) -> dict[str, Any]:
+    public: int | str = f"{port.ip}:{port.host_port}" if port.ip else port.host_port
+    return {"public": public, "private": port.executor_port}

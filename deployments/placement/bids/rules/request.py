@@ -1,0 +1,416 @@
+"""The bid request: made from an ensemble, written for other sites, and read from them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from types import MappingProxyType
+from typing import Any, Final, TypedDict
+from uuid import UUID
+
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.rules.confinement import allowances_needed
+from deployments.rules.runtime import lasts_s
+from deployments.spec.ensemble.document import allocation_document, node_document, resources_document
+from deployments.spec.ensemble.effects import UNMOUNTED, unmounted
+from deployments.spec.ensemble.graph import far_dependencies, starts_sooner
+from deployments.spec.ensemble.members.volumes import needs_mount_options
+from deployments.spec.ensemble.model import (
+    EGRESS,
+    IMAGE,
+    KEEP,
+    LIMIT,
+    AllocationSpec,
+    Ensemble,
+    NodeSpec,
+    ResourceSpec,
+)
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.spec.ensemble.workload.machine import KVM, UEFI
+from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
+from node.allowance.rules import UNNAMED, WITH_PATH, name_of
+from node.capability.rules.money import Money, Unclear
+from node.machine.rules.engines import LINKS, SUBPATHS
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.succession import ANYBODY, Claimant
+
+# Sites before this release cannot change a part.
+PARTS_SINCE: Final = "0.3.0"
+NODES_MAX = 1_000
+PARTS_MAX = 10_000
+ALLOWANCES_MAX = 20
+PREDECESSORS_MAX = 100
+CONTRACTS_MAX = 100
+PRIVILEGED = "privileged"
+MAX_RUNTIME = "MaxRuntime"
+PORT_ADDRESS, PORT_PROTOCOLS = "port_address", "port_protocols"
+ON_UNHEALTHY = "on_unhealthy"
+# The check of the image, and how often an allocation that starts is checked.
+HEALTHCHECK_OPTIONS = "healthcheck_options"
+RESOURCE_LIMITS = "resource_limits"
+BUNDLES = "bundles"
+SECRETS, KEYS = "secrets", "keys"
+BUILD_SECRETS = "build_secrets"
+RESULTS = "results"
+DOWNLOADS = "downloads"
+STANDBY = "standby"
+WAIT_FOR = "wait_for"
+# The allocations expect to find each other by name on several machines.
+PRIVATE_NETWORK = "private_network"
+GROUP = "group"
+# `subpath` and `nocopy`, owners of files, and a read-only volume that begins with a bundle.
+MOUNT_OPTIONS = "mount_options"
+# Features that an earlier release would ignore, with the first release that has them. The request names them as
+# allowances, so that a site of an earlier release refuses them.
+LATER_FEATURES: Final = MappingProxyType(
+    FEATURES_SINCE
+    | dict.fromkeys(
+        (PORT_ADDRESS, PORT_PROTOCOLS, ON_UNHEALTHY, HEALTHCHECK_OPTIONS, RESOURCE_LIMITS), "0.2.0"
+    )
+    | dict.fromkeys((BUNDLES, SECRETS, KEYS, RESULTS, DOWNLOADS), "0.2.0")
+    | dict.fromkeys(
+        (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
+    )
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestedNode:
+    """One ensemble node of a bid request.
+
+    `parts`: the resources of each allocation.
+    `executors`: each with the path in the ensemble that asks for it.
+    `dynamic_ports`: the number of ports whose number does not matter.
+    `allowances`: what the node's owner must have allowed, each with the path that asks for it.
+    `unmounted`: types of volumes that no node mounts, each with its path.
+    `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
+    `platforms`: platforms of images, and `kvm` and `uefi` for guests that need them, each with its path.
+    `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
+    `later_features`: those of `LATER_FEATURES` that it uses.
+    `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
+    `contracts`: the DIDs of the ensemble's contracts, by their names.
+
+    The message lists `later_features` and `unmounted` among the allowances. No owner has allowed them, so a release
+    refuses the features that it does not know. Host paths are not in the message: the provider checks them at the
+    commit.
+    """
+
+    name: str
+    parts: tuple[Resources, ...]
+    executors: tuple[tuple[str, str], ...] = ()
+    static_ports: tuple[int, ...] = ()
+    dynamic_ports: int = 0
+    location: Mapping[str, Any] = field(default_factory=dict)
+    peer: str = ""
+    privileged: bool = False
+    allowances: tuple[tuple[str, str], ...] = ()
+    unmounted: tuple[tuple[str, str], ...] = ()
+    own: bool = False
+    later_features: frozenset[str] = frozenset()
+    platforms: tuple[tuple[str, str], ...] = ()
+    abilities: tuple[tuple[str, str], ...] = ()
+    volume_reason: Reason | None = None
+    contracts: Mapping[str, str] = field(default_factory=dict)
+
+    def document(self) -> dict[str, Any]:
+        """Return the original's BidRequestV1, with further members, such as `Parts`, `Peer` and `Allowances`."""
+        further = {
+            "Allowances": self._allowance_names(),
+            "Platforms": sorted({name for name, _ in self.platforms}),
+            "Abilities": sorted({name for name, _ in self.abilities}),
+        }
+        return {
+            "NodeID": self.name,
+            "Executors": sorted({name for name, _ in self.executors}),
+            "Resources": sum_of(self.parts).document(),
+            "Location": dict(self.location),
+            "PublicPorts": {"Static": list(self.static_ports), "Dynamic": self.dynamic_ports},
+            "GeneralRequirements": {"PrivilegedDocker": self.privileged},
+            "Contracts": {name: {"did": did} for name, did in self.contracts.items()},
+            "Parts": [part.document() for part in self.parts],
+            "Peer": self.peer,
+        } | {member: names for member, names in further.items() if names}
+
+    def _allowance_names(self) -> list[str]:
+        return sorted(
+            {name_of(item) for item, _ in (*self.allowances, *self.unmounted)} | self.later_features
+        )
+
+    @classmethod
+    def parse(cls, body: Mapping[str, Any]) -> RequestedNode:
+        """Return the ensemble node of a BidRequestV1; raise ValueError, TypeError, AttributeError or KeyError."""
+        name = str(body["NodeID"])[:255]
+        privileged = bool((body.get("GeneralRequirements") or {}).get("PrivilegedDocker"))
+        allowances = frozenset({str(item)[:40] for item in (body.get("Allowances") or ())[:ALLOWANCES_MAX]})
+        ports = body.get("PublicPorts") or {}
+        parts = body.get("Parts") or [body["Resources"]]
+        if len(parts) > PARTS_MAX:
+            raise ValueError(f"{len(parts)} parts of one node, at most {PARTS_MAX}")
+        return cls(
+            name=name,
+            parts=tuple(Resources.parse(part) for part in parts),
+            executors=tuple((str(item), f"nodes.{name}") for item in body.get("Executors") or ()),
+            static_ports=tuple(int(port) for port in ports.get("Static") or ()),
+            dynamic_ports=int(ports.get("Dynamic") or 0),
+            location=dict(body.get("Location") or {}),
+            peer=str(body.get("Peer") or ""),
+            privileged=privileged,
+            allowances=tuple(
+                (f"{item}{UNNAMED}" if item in WITH_PATH else item, f"nodes.{name}")
+                for item in sorted(
+                    (allowances | ({PRIVILEGED} if privileged else set()))
+                    - UNMOUNTED.keys()
+                    - LATER_FEATURES.keys()
+                )
+            ),
+            contracts=_contracts_in(body),
+            later_features=allowances & LATER_FEATURES.keys(),
+            platforms=tuple(
+                (str(item)[:40], f"nodes.{name}") for item in (body.get("Platforms") or ())[:ALLOWANCES_MAX]
+            ),
+            abilities=tuple(
+                (str(item)[:40], f"nodes.{name}") for item in (body.get("Abilities") or ())[:ALLOWANCES_MAX]
+            ),
+            unmounted=tuple((item, f"nodes.{name}") for item in sorted(allowances & UNMOUNTED.keys())),
+        )
+
+
+class OutdatedThere(TypedDict):
+    """The member `Outdated` of a bid request: the instances as `NAME~ROUND`, and whether the update goes back."""
+
+    Instances: list[str]
+    Back: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Requested:
+    """The content of a bid request. `price` is the offered price per hour, None if there is none.
+
+    `lasts_s`: the seconds after which everything has ended, None if nobody knows. Only who ends soon enough may start
+    before the deployments that wait in a provider's queue. `claimant`: for whom this site's nodes seek room; it is not
+    part of the message. Nor are `kept_ports`: the node, ensemble node and port for each that its instances keep.
+    `outdated` has the member `Outdated` for each other site with instances that give way.
+    """
+
+    nodes: tuple[RequestedNode, ...]
+    excluded: frozenset[str] = frozenset()
+    price: Money | None = None
+    lasts_s: float | None = None
+    claimant: Claimant = ANYBODY
+    kept_ports: frozenset[tuple[UUID, str, int]] = frozenset()
+    outdated: Mapping[str, OutdatedThere] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
+        """Return the request for all nodes of an ensemble, or only for the nodes with these names."""
+        nodes = ensemble.nodes if names is None else {name: ensemble.nodes[name] for name in names}
+        across = len(ensemble.nodes) > 1 and (ensemble.spread_evenly or far_dependencies(ensemble))
+        common = frozenset({PRIVATE_NETWORK} if across else ()) | ({EGRESS} if ensemble.sealed else set())
+        return cls(
+            tuple(_requested(name, spec, ensemble, common) for name, spec in nodes.items()),
+            frozenset(ensemble.exclude_peers),
+            price_of(ensemble.metadata),
+            lasts_s(ensemble),
+        )
+
+    def for_standby(self, taken: Iterable[str]) -> Requested:
+        """Return the request for a standby, which goes to any node but those with these peer ids."""
+        nodes = (replace(one, peer="", later_features=one.later_features | {STANDBY}) for one in self.nodes)
+        return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(taken))
+
+    @property
+    def later_features(self) -> frozenset[str]:
+        """The members of `LATER_FEATURES` that the ensemble uses."""
+        return frozenset().union(*(node.later_features for node in self.nodes))
+
+    @property
+    def contracts(self) -> frozenset[str]:
+        """The DIDs of the contracts that the ensemble names. All its nodes have the same."""
+        return frozenset(did for node in self.nodes[:1] for did in node.contracts.values())
+
+    def document(self, ensemble_id: str, nonce: int) -> dict[str, Any]:
+        """Return the original's EnsembleBidRequest, with the further members `Price` and `MaxRuntime` (in ns).
+
+        `MaxRuntime` is in each `V1`, because release 0.1 refuses unknown members beside them.
+        """
+        limit = {} if self.lasts_s is None else {MAX_RUNTIME: int(self.lasts_s * 1e9)}
+        return {
+            "ID": ensemble_id,
+            "Nonce": nonce,
+            "Request": [{"V1": node.document() | limit} for node in self.nodes],
+            "PeerExclusion": sorted(self.excluded),
+        } | ({"Price": str(self.price)} if self.price else {})
+
+    @classmethod
+    def parse(cls, body: Mapping[str, Any]) -> Requested:
+        """Read an EnsembleBidRequest; raise Refusal `invalid_bid_request`, which names the wrong entry."""
+        listed = body.get("Request")
+        if not isinstance(listed, list) or not 0 < len(listed) <= NODES_MAX:
+            raise _invalid("Request", f"must be a list of 1 to {NODES_MAX} objects with a member V1")
+        nodes: list[RequestedNode] = []
+        parts = 0
+        for number, item in enumerate(listed):
+            try:
+                nodes.append(RequestedNode.parse(item["V1"]))
+                parts += len(nodes[-1].parts)
+                if parts > PARTS_MAX:
+                    raise ValueError(f"more than {PARTS_MAX} parts of all nodes together")
+            except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError) as fault:
+                raise _invalid(f"Request[{number}].V1", f"{type(fault).__name__}: {fault}"[:200]) from None
+        if len({node.name for node in nodes}) < len(nodes):
+            raise _invalid("Request", "two entries have the same NodeID")
+        excluded = body.get("PeerExclusion") or ()
+        return cls(
+            tuple(nodes),
+            frozenset(map(str, excluded)),
+            price_of({"price": str(body.get("Price") or "")}),
+            runtime_of(body),
+        )
+
+    def on(self, node_id: UUID) -> Requested:
+        """Return the request for one node, without the named ports that new instances would share with others there."""
+        if not self.kept_ports:
+            return self
+
+        def rest(asked: RequestedNode) -> RequestedNode:
+            ports = (
+                port for port in asked.static_ports if (node_id, asked.name, port) not in self.kept_ports
+            )
+            return replace(asked, static_ports=tuple(ports))
+
+        return replace(self, nodes=tuple(map(rest, self.nodes)))
+
+    def only(self, names: frozenset[str]) -> Requested:
+        """Return the request for only the nodes with these names."""
+        return replace(self, nodes=tuple(node for node in self.nodes if node.name in names))
+
+
+def _contracts_in(body: Mapping[str, Any]) -> dict[str, str]:
+    named = list((body.get("Contracts") or {}).items())[:CONTRACTS_MAX]
+    return {name: str(one["did"]).replace("\x00", "")[:160] for name, one in named}
+
+
+def contracts_of(body: Mapping[str, Any]) -> frozenset[str]:
+    """Return the DIDs of the contracts in a bid request of this site."""
+    return frozenset(did for item in body["Request"][:1] for did in _contracts_in(item["V1"]).values())
+
+
+def runtime_of(body: Mapping[str, Any]) -> float | None:
+    """Return the seconds after which everything in a bid request has ended; None if it does not say so."""
+    limits = [item["V1"].get(MAX_RUNTIME) for item in body["Request"]]
+    known = [limit / 1e9 for limit in limits if isinstance(limit, int) and limit > 0]
+    return max(known) if len(known) == len(limits) else None
+
+
+def _invalid(path: str, why: str) -> Refusal:
+    reason = Reason("bid_request", why, path)
+    return Refusal("invalid_bid_request", f"{path}: {why}", status=400, reasons=(reason,))
+
+
+def needed(spec: ResourceSpec) -> Resources:
+    """Return the resources that one allocation needs, in the units of the ledger."""
+    return Resources.parse(resources_document(spec))
+
+
+def needed_by_node(spec: NodeSpec, ensemble: Ensemble) -> Resources:
+    """Return the resources that all allocations of an ensemble node need together."""
+    return sum_of([needed(ensemble.allocations[name].resources) for name in spec.allocations])
+
+
+def named_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
+    """Return the public ports that an allocation names and holds.
+
+    A port counts once, even with two protocols or addresses. If several allocations share its number, the first one
+    holds it.
+    """
+    named = dict.fromkeys(port.public for port in spec.ports_by_allocation.get(allocation, ()))
+    return tuple(port for port in named if spec.port_holders.get(port) == allocation)
+
+
+def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:
+    if any(port.address for port in spec.ports):
+        yield PORT_ADDRESS
+    if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
+        yield PORT_PROTOCOLS
+    specs = {item.name: item for item in allocations}
+    for item in specs.values():
+        yield from item.workload.later_features
+        if starts_sooner(item, specs):
+            yield WAIT_FOR
+        if not item.in_ensemble_network:
+            yield CONTAINER_OPTIONS
+        if item.workload.bundles:
+            yield BUNDLES
+        if item.workload.downloads:
+            yield DOWNLOADS
+        if item.workload.build_secrets:
+            yield BUILD_SECRETS
+        if secrets_of(item):
+            yield SECRETS
+        if item.group:
+            yield GROUP
+        if item.keys:
+            yield KEYS
+        if item.results:
+            yield RESULTS
+        if any(LIMIT in details for details in item.resources.details.values()):
+            yield RESOURCE_LIMITS
+        if item.healthcheck is not None and item.healthcheck.on_unhealthy == KEEP:
+            yield ON_UNHEALTHY
+        if needs_mount_options(item):
+            yield MOUNT_OPTIONS
+        if any(volume.create for volume in item.volumes):
+            yield CONTAINER_OPTIONS
+        if item.healthcheck is not None and (
+            item.healthcheck.type == IMAGE or item.healthcheck.start_interval_ns
+        ):
+            yield HEALTHCHECK_OPTIONS
+
+
+def _abilities(item: AllocationSpec) -> Iterator[tuple[str, str]]:
+    if item.workload.links:
+        yield LINKS, f"allocations.{item.name}.execution.{LINKS}"
+    for index, volume in enumerate(item.volumes):
+        if volume.subpath:
+            yield SUBPATHS, f"allocations.{item.name}.volume[{index}].subpath"
+
+
+def price_of(metadata: Mapping[str, str]) -> Money | None:
+    """Return the offered price per hour (`price`, such as `0.50 EUR`); None if it is missing or invalid."""
+    try:
+        return Money.parse(str(metadata.get("price", "")))
+    except Unclear:
+        return None
+
+
+def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[str]) -> RequestedNode:
+    allocations = {item: ensemble.allocations[item] for item in spec.allocations}
+    return RequestedNode(
+        name=name,
+        parts=tuple(needed(item.resources) for item in allocations.values()),
+        executors=tuple((item.executor, f"allocations.{key}.executor") for key, item in allocations.items()),
+        static_ports=tuple(port for item in spec.allocations for port in named_ports(spec, item)),
+        dynamic_ports=sum(1 for port in spec.ports if not port.public),
+        location=node_document(spec).get("location", {}),
+        peer=spec.peer,
+        privileged=any(item.workload.privileged for item in allocations.values()),
+        allowances=allowances_needed(
+            {"allocations": {key: allocation_document(item) for key, item in allocations.items()}}
+        ),
+        unmounted=tuple((kind, path) for item in allocations.values() for _, kind, path in unmounted(item)),
+        own=True,
+        contracts={key: one.did for key, one in ensemble.contracts.items()},
+        platforms=tuple(
+            (item.workload.platform, f"allocations.{key}.execution.platform")
+            for key, item in allocations.items()
+            if item.workload.platform
+        )
+        + tuple(
+            (need, f"allocations.{key}.execution.{need}")
+            for key, item in allocations.items()
+            for need, asked in ((KVM, item.workload.kvm), (UEFI, item.workload.uefi))
+            if item.executor == "vm" and asked
+        ),
+        abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
+        later_features=common.union(_later_features(spec, allocations.values())),
+    )

@@ -1,0 +1,170 @@
+"""The bid terms of this site's nodes: price, load, speed, and the fraction of the node that is requested."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+from urllib.parse import urlsplit
+from uuid import UUID
+
+from django.utils import timezone
+
+from capabilities.key.custody import node_key
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.snapshot import read_once
+from deployments.billing.cost.rules.tariff import hour_under
+from deployments.lifecycle.rights.rules import Rights
+from deployments.models import Contract
+from deployments.placement.bids.rules.request import RequestedNode
+from deployments.placement.bids.rules.signed import Terms, bid_sign, refusal_sign
+from deployments.placement.bids.services.locks import lock_s
+from deployments.rules.reasons import Line
+from deployments.spec.ensemble.workload.machine import KVM
+from node.capability.rules.money import Rates
+from node.capability.services import coordinates_of, place_of, rates_of
+from node.machine.rules.ledger import UNITS
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.services.capacity import Spare
+from node.models import BenchmarkRun, Node
+from node.peers.rules.multiaddr import is_multiaddr
+from node.peers.services.peers import told_addresses
+from node.selectors import busy_fraction, host_node
+
+# Units of `Terms.free` besides cores, memory and disk.
+PORTS = "ports"
+GPU_NODES = "gpu nodes"
+# Result of one core of an ordinary machine in sysbench's test of prime numbers, in events per second.
+COMMON_CORE = 1_000.0
+
+
+class Bidder:
+    """Makes the answers of one node in one bidding round; reads once what they have in common."""
+
+    def __init__(
+        self,
+        node: Node,
+        ensemble_id: str,
+        nonce: int,
+        now: datetime,
+        spare: Spare,
+        host: str,
+        rights: Rights = Rights.TIGHT,
+        contract: Contract | None = None,
+    ) -> None:
+        """`host`: the host name or address of the node's public ports, from `hosts_of`.
+
+        Under a `contract` the bids have its price, and of the node's rates only that for volumes.
+        """
+        self.node, self.ensemble_id, self.nonce = node, ensemble_id, nonce
+        self._until = now + timedelta(
+            seconds=min(NUMBERS.bid_lifetime_s, lock_s(node) or NUMBERS.bid_lifetime_s)
+        )
+        self._rates, self._contract = rates_of(node), contract
+        if contract and (rates := self._rates):
+            self._rates = Rates(currency=rates.currency, volume=rates.volume) if rates.volume else None
+        self._load = _load(node)
+        self._speed = _speed(node)
+        self._free = spare.whole
+        self._spare = in_units(spare.free) | {PORTS: spare.ports}
+        self._host = host
+        self._rights = rights
+
+    def offer(
+        self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None
+    ) -> tuple[dict[str, Any], Terms]:
+        """Return the signed bid for an ensemble node, and its bid terms."""
+        terms = self.terms(asked, beside, gpu_nodes)
+        return bid_sign(node_key(), **self._common(asked), terms=terms), terms
+
+    def terms(self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None) -> Terms:
+        """Return the bid terms for an ensemble node; see `Terms.beside` and `Alternatives.gpu_nodes`."""
+        free = self._spare | port_units(asked.static_ports)
+        if gpu_nodes is not None:
+            free[GPU_NODES] = gpu_nodes
+        needed = sum_of(asked.parts)
+        price = self._rates.hour(needed) if self._rates else None
+        if self._contract:
+            price = hour_under(self._contract.paper.terms.payment_details, asked.parts)
+        return Terms(
+            price=price.document() if price else {},
+            contract=self._contract.did if self._contract else "",
+            rates=self._rates.document() if self._rates else {},
+            load=self._load,
+            speed=self._speed,
+            fraction=fraction_of(needed, self._free),
+            host=self._host,
+            valid_until=self._until,
+            free=free,
+            beside=tuple(beside),
+            coordinates=coordinates_of(self.node),
+            guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
+            default_rights=self._rights.are_default,
+            router=self.node.router_engine,
+        )
+
+    def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:
+        """Return the signed refusal of an ensemble node, with every reason."""
+        return refusal_sign(node_key(), **self._common(asked), reasons=reasons)
+
+    def _common(self, asked: RequestedNode) -> dict[str, Any]:
+        return {
+            "ensemble_id": self.ensemble_id,
+            "ensemble_node": asked.name,
+            "nonce": self.nonce,
+            "peer": self.node.peer_id,
+            "did": self.node.identity.did,
+            "location": place_of(self.node),
+        }
+
+
+def _guests(node: Node) -> str:
+    """Return how the node runs virtual machines."""
+    return KVM if KVM in (node.executors.get("vm", {}).get("platforms") or ()) else "emulated"
+
+
+def in_units(amount: Resources) -> dict[str, int]:
+    """Return an amount in the units of `Terms.free`."""
+    return {name: getattr(amount, name) for name in UNITS}
+
+
+def port_units(ports: Iterable[int]) -> dict[str, int]:
+    """Return ports as units of `Terms.free`; there is one of each."""
+    return {f"port {port}": 1 for port in ports}
+
+
+def fraction_of(needed: Resources, free: Resources) -> float | None:
+    """Return the largest fraction of a free resource that `needed` takes, 0 to 1; None when nothing is free."""
+    parts = [
+        (needed.cpu_centicores, free.cpu_centicores),
+        (needed.ram_bytes, free.ram_bytes),
+        (needed.disk_bytes, free.disk_bytes),
+    ]
+    found = [min(1.0, part / whole) for part, whole in parts if whole]
+    return max(found) if found else None
+
+
+def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]:
+    """Return the host name or address of each node's public ports; empty if unknown.
+
+    For the host node it is the address that the site gives to other sites, if it gives one. Every worker node has its
+    own. `host` is the host node, if the caller has read it.
+    """
+    host = host or host_node()
+    told = next((address for address in told_addresses() if not is_multiaddr(address)), "")
+    found = {node.pk: str(node.hardware.get("address") or "") for node in nodes}
+    if host.pk in found:
+        found[host.pk] = urlsplit(told).hostname or found[host.pk]
+    return found
+
+
+@read_once
+def _load(node: Node) -> float | None:
+    return busy_fraction(node, timezone.now())
+
+
+@read_once
+def _speed(node: Node) -> float | None:
+    runs = BenchmarkRun.objects.filter(node=node, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
+    figure = (runs.values_list("results", flat=True).first() or {}).get("cpu_single") or {}
+    return float(figure["value"]) / COMMON_CORE if "value" in figure else None

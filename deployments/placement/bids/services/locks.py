@@ -1,0 +1,72 @@
+"""Resources that a node reserves for a bid until the bid expires (preference `lock_bids`).
+
+This is lockCapability of the original, for bids. A lock is a line of the ledger like a commit, so it is counted and
+shown in the same way. It ends when the bid is committed, when the orchestrator asks for the same ensemble again, or
+when it expires.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Reason
+from deployments.models import BidRequest
+from deployments.placement.bids.rules.request import RequestedNode
+from node.machine.rules.resources import Shortage
+from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
+from node.machine.services.ledger import LedgerItem, commit, lock_all, release
+from node.models import Node, Reservation
+
+# The id of an allocation begins with its ensemble's id, so it never begins like this.
+PREFIX = "bid:"
+
+
+def lock_s(node: Node) -> float | None:
+    """Return for how many seconds the node reserves resources for its bids; None when it reserves nothing."""
+    value = node.preferences.get("lock_bids")
+    return float(value) if value else None
+
+
+def bid_lock(
+    node: Node,
+    request: BidRequest,
+    asked: Sequence[RequestedNode],
+    owner: Identity,
+    now: datetime,
+    predecessors: Predecessors = NO_PREDECESSORS,
+) -> tuple[Reason, ...]:
+    """Reserve what these ensemble nodes need, or nothing; return the reasons if it is not free."""
+    locked_s = lock_s(node)
+    if locked_s is None or not asked:
+        return ()
+    items = []
+    for one in asked:
+        name = f"{PREFIX}{request.ensemble_id}:{request.round}:{node.pk}:{one.name}"
+        for number, part in enumerate(one.parts):
+            ports, dynamic = (tuple(one.static_ports), one.dynamic_ports) if number == 0 else ((), 0)
+            items.append(LedgerItem(f"{name}:{number}", part, ports, dynamic))
+    try:
+        commit(
+            node,
+            deployment_id=request.ensemble_id,
+            owner=owner,
+            items=items,
+            expires_at=now + timedelta(seconds=locked_s),
+            predecessors=predecessors,
+        )
+    except Shortage as shortage:
+        return shortage.reasons
+    return ()
+
+
+def bid_unlock(owner: Identity, ensemble_id: str) -> None:
+    """Release what is reserved for an orchestrator's bids for this ensemble. Call it before new promises to them."""
+    rows = Reservation.objects.filter(
+        owner=owner, deployment_id=ensemble_id, allocation_id__startswith=PREFIX
+    )
+    if rows.exists() or Node.objects.filter(preferences__has_key="lock_bids").exists():
+        lock_all()  # before their lines, or this could deadlock with a commit
+    if ids := list(rows.values_list("allocation_id", flat=True)):
+        release(ids)

@@ -1,0 +1,150 @@
+"""The predecessors of a deployment as the ledger needs them, and as bid requests name them to other sites."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from django.db.models import OuterRef, Q, Subquery
+
+from capabilities.models import Identity
+from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
+from deployments.placement.bids.rules.request import PREDECESSORS_MAX, OutdatedThere, Requested
+from deployments.rules import states
+from node.machine.rules.resources import Gpu, Resources
+from node.machine.rules.succession import Claimant, Holder, Predecessors
+from node.models import Peer
+from node.volume.people import person_key
+
+# The first release whose bid request has the members `Predecessors`, `Person` and `Outdated`.
+PREDECESSORS_SINCE: Final = "0.3.0"
+OUTDATED: Final = "Outdated"
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The keys of a deployment's instances that give way to its new ones, and whether the update goes `back`."""
+
+    outdated: frozenset[str] = frozenset()
+    back: bool = False
+
+
+NO_CHANGE: Final = Change()
+
+
+def replaced_by(deployment: Deployment) -> list[str]:
+    """Return the predecessors that a deployment has yet to replace. Once it runs, they are deployments like others."""
+    return list(deployment.predecessors) if deployment.running_at is None else []
+
+
+def claimant_of(deployment: Deployment, outdated: frozenset[str] = frozenset()) -> Claimant:
+    """Return a deployment as one that seeks room, with the keys of its instances that give way."""
+    return claimant_for(deployment.owner_id, deployment.pk, replaced_by(deployment), outdated)
+
+
+def claimant_for(
+    owner_id: int, deployment_id: str, predecessors: Collection[str], outdated: frozenset[str] = frozenset()
+) -> Claimant:
+    """Return the claimant with these predecessors and outdated instances, and the newest samples of what they use."""
+    if not predecessors and not outdated:
+        return Claimant(Holder(owner_id, deployment_id))
+    newest = AllocationSample.objects.filter(allocation=OuterRef("pk"), attempt=OuterRef("attempt")).order_by(
+        "-at"
+    )
+    lending = Q(deployment__in=predecessors) | Q(pk__in=outdated)
+    running = Allocation.objects.filter(lending, status=Allocation.Status.RUNNING)
+    samples = AllocationSample.objects.filter(pk__in=running.values(newest=Subquery(newest.values("pk")[:1])))
+    in_use = {
+        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), sampled)))
+        for key, ram_bytes, sampled, granted in samples.values_list(
+            "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
+        )
+    }
+    return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use, outdated))
+
+
+def beside_own(
+    requested: Requested,
+    owner_id: int,
+    deployment_id: str,
+    predecessors: Collection[str],
+    outdated: frozenset[str],
+) -> Requested:
+    """Return the request of a deployment that may have instances here, of which the `outdated` ones give way."""
+    rows = Allocation.objects.filter(deployment=deployment_id, owner=owner_id, node__site="").exclude(
+        ports=[]
+    )
+    staying = rows.exclude(status__in=states.ALLOCATION_TERMINAL).exclude(pk__in=outdated)
+    kept = frozenset(
+        (row.node_id, row.ensemble_node, port.public)
+        for row in staying.only("node", "ensemble_node", "ports")
+        for port in row.bindings
+    )
+    return replace(
+        requested, claimant=claimant_for(owner_id, deployment_id, predecessors, outdated), kept_ports=kept
+    )
+
+
+def _vram_in_use(granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:
+    """Yield each granted GPU with the VRAM in use; with all that is granted where the driver does not tell."""
+    used = {one.get("index"): one.get("vram_used_bytes") for one in sampled}
+    for gpu in map(Gpu.parse, granted):
+        yield gpu if (size := used.get(gpu.index)) is None else replace(gpu, vram_bytes=size)
+
+
+def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
+    """Return the members of a bid request that name the predecessors on one site; empty if it has or knows none."""
+    if not predecessors or not peer.reaches(PREDECESSORS_SINCE):
+        return {}
+    rows = Allocation.objects.filter(deployment__in=predecessors, owner=owner, node__site=peer.did)
+    there = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
+    ids = sorted(set(there))[:PREDECESSORS_MAX]
+    return {"Predecessors": ids, "Person": person_key(owner.did, peer.did)} if ids else {}
+
+
+def outdated_at(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
+    """Return the member of a bid request that names the outdated instances on a site, if that has and knows any."""
+    return {OUTDATED: outdated[peer.did]} if peer.did in outdated and peer.reaches(PREDECESSORS_SINCE) else {}
+
+
+def predecessors_named(request: BidRequest, peer: Peer) -> dict[str, Any]:
+    """Return `predecessors_at` and `outdated_at` for a bid request of this site. Gossip never has these members."""
+    deployment, outdated = request.deployment, outdated_at(request.outdated, peer)
+    if deployment is None or not (predecessors := replaced_by(deployment)):
+        return outdated
+    return predecessors_at(deployment.owner, predecessors, peer) | outdated
+
+
+def sites_with_predecessors(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
+    """Return the DIDs of those among `peers` for which a bid request of this site names what it replaces."""
+    named = replaced_by(request.deployment) if request.deployment else []
+    sites = {
+        *Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True),
+        *request.outdated,
+    }
+    return {peer.did for peer in peers if peer.did in sites and predecessors_named(request, peer)}
+
+
+def verified_outdated(request: BidRequest) -> Change:
+    """Return the instances that a received request names as outdated, of the asking site's own job of that ensemble."""
+    named: OutdatedThere | None = request.request.get(OUTDATED)
+    if not named or not request.site:
+        return NO_CHANGE
+    rows = Allocation.objects.filter(deployment=request.ensemble_id, deployment__site=request.site)
+    live = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", "name", "round")
+    names = set(named["Instances"])
+    return Change(frozenset(key for key, name, number in live if f"{name}~{number}" in names), named["Back"])
+
+
+def verified_predecessors(request: BidRequest, person: str) -> list[str]:
+    """Return the predecessors in a received request that are unfinished jobs of the same site and of this person.
+
+    A job without a person was committed by a release that names none, and counts for everybody of its site.
+    """
+    named = request.request.get("Predecessors")
+    if not named or not request.site:
+        return []
+    jobs = Deployment.objects.filter(pk__in=named, site=request.site, person__in={person, ""})
+    unfinished = jobs.filter(status__in=states.UNFINISHED).exclude(pk=request.ensemble_id)
+    return sorted(unfinished.values_list("pk", flat=True))

@@ -1,0 +1,77 @@
+"""The preferences and contracts of a node's owner, checked against a bid request."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Reason
+from capabilities.services import is_root
+from deployments.billing.cost.services.cover import Cover
+from deployments.models import LendingPause
+from deployments.placement.bids.rules.request import Requested, RequestedNode
+from node.capability.rules.preferences import Facts, compare
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.services.balance import account_of
+from node.machine.services.kept import kept_bytes
+from node.models import Node, Reservation
+from node.selectors import onboarded
+from node.volume.services import volumes_bytes
+
+PAUSED = Reason(
+    "lending", "the owner of this node has paused lending", hint="wait in the queue, or ask the node's owner"
+)
+
+
+def is_paused_for(owner: Identity) -> bool:
+    """Say whether the pause of lending keeps this owner's new work away. It never concerns this site's own people."""
+    return owner.kind == Identity.Kind.PEER and LendingPause.objects.exists() and not is_root(owner)
+
+
+class OwnerPreferences:
+    """Checks ensemble nodes of one orchestrator against the preferences of a node's owner; reads the database once."""
+
+    def __init__(self, node: Node, owner: Identity, requested: Requested, *, empty: bool = False) -> None:
+        """With `empty`, check as if nothing ran on the node, and for any time of day."""
+        self._node, self._empty, self._taken = node, empty, Resources()
+        self._cover = Cover.of(owner, requested.contracts, timezone.now())
+        self._giving_way = requested.claimant.predecessors
+        self._paused = (PAUSED,) if not empty and is_paused_for(owner) else ()
+        if node.preferences:
+            used = []
+            if not empty:
+                account = account_of(Reservation.objects.filter(node=node, owner=owner), timezone.now())
+                used.append(account.beside(requested.claimant).held())
+                used.append(Resources(disk_bytes=volumes_bytes(node, owner) + kept_bytes(node, owner=owner)))
+            self._facts = Facts(
+                owner=owner.did,
+                executors=frozenset(),
+                needed=Resources(),
+                held=sum_of(used),
+                onboarded=onboarded(node) or Resources(),
+                offered=requested.price,
+                foreign=owner.kind == Identity.Kind.PEER,
+                under_contract=bool(self._cover.contract or self._cover.against),
+                now=timezone.now(),
+            )
+
+    def reasons(self, asked: RequestedNode) -> tuple[Reason, ...]:
+        """Return every preference and contract that excludes this ensemble node beside those taken before it."""
+        pinned = asked.peer == self._node.peer_id
+        found = (
+            *self._paused,
+            *self._cover.reasons(asked.parts, self._giving_way, pinned=pinned, empty=self._empty),
+        )
+        if not self._node.preferences:
+            return found
+        executors = frozenset(name for name, _ in asked.executors)
+        facts = replace(self._facts, needed=sum_of([self._taken, *asked.parts]), executors=executors)
+        return (*found, *compare(self._node.preferences, facts, passing=not self._empty))
+
+    def take(self, asked: RequestedNode) -> None:
+        """Count an ensemble node as taken, for the checks that follow."""
+        self._cover.take(asked.parts)
+        if self._node.preferences:
+            self._taken = sum_of([self._taken, *asked.parts])

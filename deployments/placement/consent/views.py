@@ -1,0 +1,70 @@
+"""The page "Where my work runs", and the question about another owner on the other pages."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.views.decorators.http import require_http_methods
+
+from capabilities.caller import identity_of
+from capabilities.people.services import MANAGERS, organisations_visible_to
+from capabilities.services import is_root
+from deployments.models import Deployment
+from deployments.placement.consent.behaviors import CONSENT
+from deployments.placement.consent.rules import Stranger
+from deployments.placement.consent.selectors import awaited_by, offered_to
+from deployments.selectors import visible_to
+from node.pages.requests import demand, invoke, refusals_told
+
+SITES_MAX = 50
+
+
+def accept_posted(request: HttpRequest) -> None:
+    """Accept the sites that the person has ticked in `deployments/consent.html`. Raise Refusal if that fails."""
+    for site in request.POST.getlist("accept")[:SITES_MAX]:
+        invoke(request, f"{CONSENT}/accept", {"Site": site})
+
+
+def banner_of(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
+    """Return the context of `deployments/consent_banner.html`. Only its owner decides where a deployment may run."""
+    return {"awaited": awaited_by(deployment) if deployment.owner_id == identity_of(request).pk else []}
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def work_places(request: HttpRequest) -> HttpResponse:
+    """Show whose machines may run the person's work. A POST changes one choice."""
+    demand(request, f"{CONSENT}/get")
+    if request.method == "POST":
+        with refusals_told(request):
+            messages.success(request, _choose(request))
+        waiting = visible_to(identity_of(request)).filter(pk=request.POST.get("deployment", "")[:64]).first()
+        return redirect("deployment", pk=waiting.pk) if waiting else redirect("work-places")
+    person = identity_of(request)
+    chosen, root = invoke(request, f"{CONSENT}/get", {}), is_root(person)
+    teams = [
+        (team["Name"], team["Name"] in chosen["Teams"], root or one["Level"] in MANAGERS)
+        for one in organisations_visible_to(person)
+        for team in one["Teams"]
+    ]
+    context = {"chosen": chosen, "teams": teams, "offered": offered_to(person)}
+    return render(request, "deployments/work_places.html", context)
+
+
+def _choose(request: HttpRequest) -> str:
+    """Store the posted choice, and return what follows from it."""
+    form = request.POST
+    if "withdraw" in form:
+        invoke(request, f"{CONSENT}/accept", {"Site": form["withdraw"], "Accept": False})
+        return "Pages ask you again before work goes to that site. What runs there keeps running."
+    if "only" not in form:
+        accept_posted(request)
+        return "Your work may run there now." if "accept" in form else "Nothing has changed."
+    team, only = form.get("team", ""), form["only"] == "1"
+    invoke(request, f"{CONSENT}/own", {"Only": only, "Team": team})
+    whose = f"The work of {team}" if team else "Your work"
+    if only:
+        return f"{whose} stays on the machines of this site. What runs elsewhere already keeps running."
+    return f"{whose} may use the machines of other owners again."

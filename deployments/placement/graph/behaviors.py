@@ -1,0 +1,76 @@
+"""The behavior that returns the graph: sites, nodes, and the ensemble nodes that run on them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import Field
+
+from deployments.models import Allocation, Deployment
+from deployments.placement.graph.selectors import ensemble_graph, round_trips_to
+from deployments.rules import states
+from deployments.rules.sharing import Level
+from deployments.selectors import deployment_get, visible_to
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+from node.graph.rules import HERE, Graph
+from node.graph.selectors import node_vertices, sites_graph
+from node.models import Node
+from node.selectors import peers_visible_to
+
+DEPLOYMENTS_MAX = 100
+
+
+class GraphRequest(Message):
+    """The deployment to add, by id or name; empty: the newest 100 that have not ended, of those the caller sees."""
+
+    ensemble_id: str = Field("", alias="EnsembleID")
+
+
+class GraphResponse(Message):
+    """The vertices and their edges. `on` names the vertex that carries another one."""
+
+    vertices: list[dict[str, Any]] = Field(
+        alias="Vertices", description="id, kind (site, node, ensemble node), name, state, on."
+    )
+    edges: list[dict[str, Any]] = Field(
+        alias="Edges",
+        description="source, target, rtt_ms, bw_kbps, error, and the limits needed_ms and needed_kbps.",
+    )
+
+
+@behavior("/dms/node/graph", request=GraphRequest, response=GraphResponse, share=Level.SEE)
+def node_graph(call: Call, request: GraphRequest) -> GraphResponse:
+    """Return sites, nodes and ensemble nodes as one graph, with the latency and bandwidth measured between them."""
+    peers = list(peers_visible_to(call.invoker).only("did", "name", "rtt_ms"))
+    graph = sites_graph({peer.did: peer.rtt_ms for peer in peers}, {peer.did: str(peer) for peer in peers})
+    graph.add(node_vertices(Node.objects.all()))
+    if request.ensemble_id:
+        listed = [deployment_get(call.invoker, request.ensemble_id, to=call.path)]
+    else:
+        running = visible_to(call.invoker).filter(status__in=states.UNFINISHED)
+        listed = list(running.order_by("-created_at", "pk")[:DEPLOYMENTS_MAX])
+    for deployment in listed:
+        part = _part(deployment)
+        known = {key: vertex for key, vertex in part.vertices.items() if key not in graph.vertices}
+        graph.add(known.values(), part.edges.values())
+    here = call.node.identity.did
+    return GraphResponse(
+        vertices=[
+            {"id": one.id or here, "kind": one.kind, "name": one.name, "state": one.state}
+            | {"on": here if one.on == HERE else one.on}
+            for one in graph.vertices.values()
+        ],
+        edges=[
+            one.document() | {"source": one.source or here, "target": one.target or here}
+            for one in graph.edges.values()
+        ],
+    )
+
+
+def _part(deployment: Deployment) -> Graph:
+    rows: dict[str, list[Allocation]] = {}
+    for row in deployment.allocations.select_related("node").defer("spec"):
+        rows.setdefault(row.ensemble_node, []).append(row)
+    placed = {name: listed[0].node for name, listed in rows.items()}
+    return ensemble_graph(deployment, placed, rows, round_trips_to(node.site for node in placed.values()))

@@ -1,0 +1,85 @@
+"""Ensemble nodes as vertices on the nodes that run them, and what was measured between these."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from deployments.models import Allocation, Deployment
+from deployments.placement.graph.rules import bandwidth_of, state_of
+from node.graph.rules import ENSEMBLE_NODE, Edge, Graph, Vertex
+from node.graph.selectors import node_vertices, sites_graph
+from node.models import Node, Peer
+
+
+def providers_graph(
+    nodes: Iterable[Node],
+    round_trips: Mapping[str, float | None],
+    links: Iterable[Mapping[str, Any]] = (),
+) -> Graph:
+    """Return nodes with the measurements between them.
+
+    These are the ones of bidding rounds (`links`), or else this site's own round trips to other sites.
+    """
+    graph = sites_graph(round_trips)
+    graph.add(node_vertices(nodes))
+    for link in links:
+        source, target, rtt_ms = str(link["source"]), str(link["target"]), link.get("rtt_ms")
+        back = graph.edges.get((target, source))
+        bw_kbps = bandwidth_of(link)
+        if bw_kbps is None and back is not None:
+            bw_kbps = back.bw_kbps
+        error = "" if rtt_ms is not None else str(link.get("error") or "not measured")
+        graph.add(edges=[Edge(source, target, None if rtt_ms is None else float(rtt_ms), bw_kbps, error)])
+    return graph
+
+
+def vertex_id(deployment: Deployment, name: str) -> str:
+    """Return the id of an ensemble node among the vertices."""
+    return f"{deployment.pk}/{name}"
+
+
+def edge_ends(deployment: Deployment, edge: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the vertices that an edge of the ensemble connects."""
+    return vertex_id(deployment, edge["S"]), vertex_id(deployment, edge["T"])
+
+
+def ensemble_graph(
+    deployment: Deployment,
+    placed: Mapping[str, Node],
+    rows: Mapping[str, Sequence[Allocation]],
+    round_trips: Mapping[str, float | None],
+) -> Graph:
+    """Return an ensemble's nodes, each on the node in `placed`, and its edges with their newest measurements.
+
+    `rows` has the allocations of each ensemble node.
+    """
+    body = deployment.ensemble["V1"]
+    edges = body.get("edges") or ()
+    links = [link for listed in _links(deployment) for link in listed] if edges else []
+    graph = providers_graph(placed.values(), round_trips, links)
+    graph.add(
+        Vertex(
+            vertex_id(deployment, name),
+            ENSEMBLE_NODE,
+            name,
+            state_of(rows.get(name, ())),
+            str(placed[name].pk) if name in placed else None,
+        )
+        for name in body.get("nodes") or ()
+    )
+    for edge in edges:
+        ends = edge_ends(deployment, edge)
+        known = graph.between(*ends)
+        limits = edge.get("rtt", 0), edge.get("bw", 0)
+        graph.edges[ends] = Edge(*ends, known.rtt_ms, known.bw_kbps, known.error, *limits)
+    return graph
+
+
+def _links(deployment: Deployment) -> Iterable[Sequence[Mapping[str, Any]]]:
+    return deployment.bid_requests.order_by("round", "pk").values_list("links", flat=True)
+
+
+def round_trips_to(sites: Iterable[str]) -> dict[str, float | None]:
+    """Return this site's newest round trip to each of these sites: every message measures it."""
+    return dict(Peer.objects.filter(did__in=set(sites) - {""}).values_list("did", "rtt_ms"))

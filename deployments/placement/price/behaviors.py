@@ -1,0 +1,66 @@
+"""Behaviors about the price of a deployment."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import Field
+
+from deployments.placement.consent.rules import Machines
+from deployments.placement.price.services import limit_set, question_of
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+
+LIMIT_SAYS = (
+    'The amount for an hour above which you are asked: {"amount": "1", "currency": "EUR"}; empty: never.'
+)
+
+
+class PriceRequest(Message):
+    """An ensemble that the caller may deploy."""
+
+    ensemble: str | dict[str, Any] = Field(alias="Ensemble", description="As in `/dms/node/deployment/new`.")
+    machines: Machines | None = Field(None, alias="Machines", description="As in `/dms/node/deployment/new`.")
+
+
+class PriceLimitRequest(Message):
+    """The caller's limit."""
+
+    limit: dict[str, str] = Field(alias="Limit", description=LIMIT_SAYS)
+
+
+class PriceResponse(Message):
+    """The sum for an hour, and whether the caller wants to be asked before deploying."""
+
+    limit: dict[str, str] = Field(default_factory=dict, alias="Limit", description=LIMIT_SAYS)
+    price: dict[str, Any] = Field(
+        default_factory=dict,
+        alias="Price",
+        description="amounts by currency, unpriced (how many parts have no price), words; empty without a limit.",
+    )
+    ask: str = Field("", alias="Ask", description="Why to ask the caller first; empty: nothing to ask.")
+
+
+@behavior("/dms/node/deployment/price", request=PriceRequest, response=PriceResponse)
+def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
+    """Say whether an ensemble costs more than the amount above which you want to be asked."""
+    machines = Machines.meant(request.machines, call.source)
+    found = question_of(call.invoker, call.node, request.ensemble, machines=machines)
+    return PriceResponse(
+        limit=found.limit.document() if found.limit else {},
+        price=found.total.document() if found.total else {},
+        ask=found.why,
+    )
+
+
+@behavior(
+    "/dms/node/deployment/price/limit",
+    request=PriceLimitRequest,
+    response=PriceResponse,
+    changes=True,
+    audit="choose above which price to be asked",
+)
+def deployment_price_limit(call: Call, request: PriceLimitRequest) -> PriceResponse:
+    """Set the amount for an hour above which you want to be asked before a deployment starts."""
+    limit = limit_set(call.invoker, request.limit)
+    return PriceResponse(limit=limit.document() if limit else {})

@@ -1,0 +1,112 @@
+"""Behaviors that show the queue, and set who may use how much of the site."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from capabilities.models import Identity, Team
+from capabilities.people.services import identity_named, team_get
+from capabilities.rules.product import DMS
+from deployments.placement.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
+from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
+from deployments.placement.queue.services.fairness import weight_set
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty, Message
+
+
+class QueueEntry(Message):
+    """A deployment in the queue. Those that the caller may not see have no id, name or reason."""
+
+    place: int = Field(alias="Place")
+    why: str = Field(alias="Why", description="Why it has this place.")
+    since: str = Field(alias="Since", description="RFC 3339.")
+    id: str = Field("", alias="ID")
+    name: str = Field("", alias="Name")
+    owner: str = Field("", alias="Owner")
+    team: str = Field("", alias="Team")
+    reason: str = Field("", alias="Reason", description="The resource or the turn for which it waits.")
+
+
+class QueueGroupLine(Message):
+    """A team, or a person whose deployments belong to no team."""
+
+    name: str = Field(alias="Name")
+    weight: float = Field(
+        alias="Share", description="Its weight, compared with those of the other groups; 1 is usual."
+    )
+    used: float = Field(
+        alias="UsedOfShare",
+        description="Fraction of its entitlement that it has used; what is a week old counts half.",
+    )
+
+
+class QueueListResponse(Message):
+    """The queue in the order of turns, and the groups with their weights."""
+
+    waiting: list[QueueEntry] = Field(alias="Waiting")
+    groups: list[QueueGroupLine] = Field(alias="Groups")
+
+
+class WeightRequest(Message):
+    """The weight of one team or one person."""
+
+    name: str = Field(alias="Name", description="Name or DID of the account, or `organisation/team`.")
+    weight: float = Field(
+        USUAL_WEIGHT,
+        alias="Share",
+        gt=0,
+        le=WEIGHT_MAX,
+        description="A weight of 2 allows twice as much as a weight of 1. Also accepted as `Weight`.",
+    )
+
+
+@behavior("/dms/node/queue/list", request=Empty, response=QueueListResponse)
+def queue_list(call: Call, request: Empty) -> QueueListResponse:
+    """List who waits in the queue, in which order and why, and the weights of the groups."""
+    waiting = []
+    for entry in queue_seen_by(call.invoker):
+        row = entry.deployment
+        shown = (
+            {
+                "id": row.pk,
+                "name": row.name,
+                "owner": str(row.owner),
+                "team": str(row.team or ""),
+                "reason": row.reason,
+            }
+            if row
+            else {}
+        )
+        why = entry.place.why if row else ""
+        place = entry.place.number
+        waiting.append(QueueEntry(place=place, why=why, since=entry.since.isoformat(), **shown))
+    groups = [
+        QueueGroupLine(name=line.name, weight=line.weight, used=round(line.used, 4))
+        for line in groups_seen_by(call.invoker)
+    ]
+    return QueueListResponse(waiting=waiting, groups=groups)
+
+
+@behavior(
+    "/dms/node/queue/share",
+    request=WeightRequest,
+    response=QueueGroupLine,
+    changes=True,
+    audit="set how much {Name} may use before others go first",
+)
+def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
+    """Set how much a team or a person may use compared with others, before these go first in the queue."""
+    group = _group(call.invoker, request.name)
+    row = weight_set(group, request.weight)
+    used = next(
+        (line.used for line in groups_seen_by(call.invoker) if line.key == (row.team_id, row.identity_id)),
+        0.0,
+    )
+    return QueueGroupLine(name=str(group), weight=row.weight, used=round(used, 4))
+
+
+def _group(invoker: Identity, name: str) -> Team | Identity:
+    if "/" in name:
+        return team_get(invoker, name)
+    hint = f"give an account's name, a DID or organisation/team; {DMS} user list shows accounts"
+    return identity_named(name, hint)

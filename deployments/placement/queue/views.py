@@ -1,0 +1,40 @@
+"""The page that shows who waits in which order and why, and the weights of the groups."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.views.decorators.http import require_http_methods
+
+from capabilities.caller import identity_of
+from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
+from node.actors import invocation
+from node.pages.requests import demand, invoke, refusals_told
+
+LIST = "/dms/node/queue/list"
+SET_WEIGHT = "/dms/node/queue/share"
+
+
+@login_required
+@require_http_methods(["GET", "POST"])
+def queue(request: HttpRequest) -> HttpResponse:
+    """Show the queue. A POST sets the weight of a group."""
+    demand(request, LIST)
+    identity = identity_of(request)
+    if request.method == "POST":
+        with refusals_told(request):
+            set_to = invoke(
+                request,
+                SET_WEIGHT,
+                {"Name": request.POST.get("name", ""), "Weight": request.POST.get("weight", "")},
+            )
+            messages.success(request, f"The weight of {set_to['Name']} is {set_to['Share']:g} from now on.")
+        return redirect("queue")
+    context = {
+        "waiting": queue_seen_by(identity),
+        "groups": groups_seen_by(identity),
+        "may_set": invocation.may(identity, SET_WEIGHT),
+    }
+    return render(request, "deployments/queue.html", context)

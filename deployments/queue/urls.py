@@ -1,9 +1,0 @@
-"""The page of the queue."""
-
-from __future__ import annotations
-
-from django.urls import path
-
-from deployments.queue import views
-
-urlpatterns = [path("", views.queue, name="queue")]

@@ -1,0 +1,1 @@
+"""The formats in which people describe work: ensembles, compose files and templates."""

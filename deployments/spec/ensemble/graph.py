@@ -1,0 +1,98 @@
+"""The order in which allocations start: levels of `depends_on`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from deployments.spec.ensemble.model import COMPLETED, NONE, STARTED, AllocationSpec, Ensemble
+
+
+class Cycle(ValueError):
+    """Allocations depend on each other in a cycle. `names` lists one cycle and ends with its first name again."""
+
+    def __init__(self, names: list[str]) -> None:
+        super().__init__(" -> ".join(names))
+        self.names = names
+
+
+def levels(ensemble: Ensemble) -> dict[str, int]:
+    """Return the level of each allocation: 0 waits for nothing, n only for lower levels. Raise Cycle."""
+    return levels_of({name: spec.depends_on for name, spec in ensemble.allocations.items()})
+
+
+def far_dependencies(ensemble: Ensemble) -> dict[str, tuple[str, ...]]:
+    """Return the dependencies on other ensemble nodes, for each allocation that has any."""
+    homes = {name: node.name for node in ensemble.nodes.values() for name in node.allocations}
+    found = {
+        name: tuple(
+            other for other in ensemble.allocations[name].depends_on if homes.get(other, home) != home
+        )
+        for name, home in homes.items()
+    }
+    return {name: others for name, others in found.items() if others}
+
+
+def tasks_between(ensemble: Ensemble, starting: Collection[str]) -> set[str]:
+    """Return the tasks through which one of the starting allocations waits for another, such as a migration.
+
+    They run again, as with Compose. A task that stayed completed would let its dependents start at once.
+    """
+    specs, depth = ensemble.allocations, levels(ensemble)
+    tasks = sorted(
+        (name for name, spec in specs.items() if spec.ready_when == COMPLETED), key=depth.__getitem__
+    )
+    behind = set(starting)
+    for name in tasks:
+        if not behind.isdisjoint(specs[name].depends_on):
+            behind.add(name)
+    found = {name for name in starting if name in specs}
+    for name in reversed(tasks):
+        if name in behind and any(name in specs[other].depends_on for other in found):
+            found.add(name)
+    return found.difference(starting)
+
+
+def starts_sooner(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:
+    """Say whether one of an allocation's conditions is known to hold before a plain `depends_on` would."""
+
+    def sooner(other: AllocationSpec, condition: str) -> bool:
+        checked = other.healthcheck is not None and other.healthcheck.type != NONE
+        return (condition == STARTED and checked) or (
+            condition != COMPLETED and other.ready_when == COMPLETED
+        )
+
+    return any(sooner(specs[name], condition) for name, condition in spec.wait_for.items() if name in specs)
+
+
+def levels_of(depends_on: Mapping[str, Iterable[str]]) -> dict[str, int]:
+    """Return the levels of a graph by Kahn's algorithm. Unknown names count as started. Raise Cycle."""
+    waits = {name: {other for other in wanted if other in depends_on} for name, wanted in depends_on.items()}
+    followers: dict[str, list[str]] = {name: [] for name in waits}
+    for name, wanted in waits.items():
+        for other in wanted:
+            followers[other].append(name)
+    missing = {name: len(wanted) for name, wanted in waits.items()}
+    found = {name: 0 for name, count in missing.items() if not count}
+    ready = list(found)
+    for name in ready:
+        for follower in followers[name]:
+            missing[follower] -= 1
+            if not missing[follower]:
+                found[follower] = found[name] + 1
+                ready.append(follower)
+    if len(found) < len(waits):
+        raise Cycle(
+            _cycle({name: wanted - found.keys() for name, wanted in waits.items() if name not in found})
+        )
+    return {name: found[name] for name in waits}
+
+
+def _cycle(waits: Mapping[str, set[str]]) -> list[str]:
+    """Return one cycle of a graph in which every name waits for another."""
+    name = min(waits)
+    trail: dict[str, int] = {}
+    while name not in trail:
+        trail[name] = len(trail)
+        name = min(waits[name])
+    names = list(trail)[trail[name] :]
+    return [*names, name]

@@ -1,0 +1,77 @@
+"""List the keys of an ensemble for the help beside the editor. They come from the schema, so that none is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+from deployments.spec.ensemble.schema import ensemble_schema
+from node.capability.rules.comparator import WEIGHTS
+
+# The text that the editor appends to the ensemble for a key of the root.
+SNIPPETS: Mapping[str, str] = {
+    "spread": "spread: true",
+    "weights": "\n".join(["weights:", *(f"  {name}: {weight:g}" for name, weight in WEIGHTS.items())]),
+    "edges": "edges:\n  - edges: [node1, node2]\n    rtt: 50",
+    "exclude_peers": "exclude_peers:\n  - PEER-ID",
+    "max_runtime": "max_runtime: 2h",
+    "schedule": 'schedule: "0 3 * * *"',
+    "time_zone": "time_zone: Europe/Berlin",
+    "escalation_strategy": "escalation_strategy: teardown",
+    "metadata": "metadata:\n  name: NAME",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Key:
+    """A key with its description, its possible values, its default and the text that the editor inserts."""
+
+    name: str
+    about: str
+    values: str = ""
+    default: str = ""
+    snippet: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """The keys that may stand at one place in an ensemble."""
+
+    name: str
+    keys: tuple[Key, ...]
+
+
+@cache
+def keywords() -> tuple[Group, ...]:
+    """Return the keys, grouped by the places where they may stand."""
+    root = ensemble_schema()["properties"]
+    places = (
+        ("At the root", root),
+        ("In weights: how much each part of a bid's cost counts", root["weights"]["properties"]),
+        ("In an allocation", root["allocations"]["additionalProperties"]["properties"]),
+        ("In a node", root["nodes"]["additionalProperties"]["properties"]),
+        ("In an edge", root["edges"]["items"]["properties"]),
+    )
+    return tuple(
+        Group(title, tuple(_key(name, spec, SNIPPETS if of is root else {}) for name, spec in of.items()))
+        for title, of in places
+    )
+
+
+def _key(name: str, spec: Mapping[str, Any], snippets: Mapping[str, str]) -> Key:
+    low, high = spec.get("minimum"), spec.get("maximum")
+    values = ", ".join(map(str, spec.get("enum", ())))
+    if not values and high is not None:
+        values = f"{low or 0:g} to {high:g}"
+    default = spec.get("default")
+    if isinstance(default, bool | float):
+        default = str(default).lower() if isinstance(default, bool) else f"{default:g}"
+    return Key(
+        name,
+        str(spec.get("description", "")),
+        values,
+        "" if default is None else str(default),
+        snippets.get(name, ""),
+    )

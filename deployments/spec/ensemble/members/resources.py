@@ -1,0 +1,234 @@
+"""Read the `resources` of an allocation: a map, the name of a template, or a map that changes a template."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from deployments.spec.ensemble import fragments, units
+from deployments.spec.ensemble.members.fields import Context, Fields, Shape, fields
+from deployments.spec.ensemble.model import LIMIT, OFFER, GpuSpec, ResourceSpec
+from deployments.spec.ensemble.problems import Mark
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
+
+_SIZE = fragments.amount("how much, such as 1, 512MiB or 2GB", "GiB")
+_CLOCK = fragments.amount("such as 2.4GHz", "GHz")
+_LIMIT: fragments.Schema = {
+    "description": "what it may use beyond that: an amount, or `offer` for all that the node offers",
+    "anyOf": [{"type": "number", "exclusiveMinimum": 0}, fragments.TEXT],
+}
+_SPEED = fragments.amount("bytes a second", "bytes")
+CPU: fragments.Schema = {
+    "cores": {"type": "number", "exclusiveMinimum": 0, "description": "cores, such as 1 or 0.5"},
+    LIMIT: _LIMIT,
+    "architecture": fragments.ANY_TEXT,
+    "clock_speed": _CLOCK,
+    "model": fragments.ANY_TEXT,
+    "vendor": fragments.ANY_TEXT,
+    "threads": fragments.COUNT,
+    "cache_size": fragments.amount("cache", "bytes"),
+}
+RAM: fragments.Schema = {"size": _SIZE, LIMIT: _LIMIT, "clock_speed": _CLOCK, "type": fragments.ANY_TEXT}
+DISK: fragments.Schema = {
+    "size": {**_SIZE, "anyOf": [{"type": "number", "minimum": 0}, fragments.TEXT]},
+    LIMIT: _LIMIT,
+    "type": fragments.ANY_TEXT,
+    "model": fragments.ANY_TEXT,
+    "vendor": fragments.ANY_TEXT,
+    "interface": fragments.ANY_TEXT,
+    "read_speed": _SPEED,
+    "write_speed": _SPEED,
+}
+GPU: fragments.Schema = {
+    "vendor": fragments.text("NVIDIA, AMD or Intel"),
+    "model": fragments.TEXT,
+    "vram": _SIZE,
+    "index": fragments.COUNT,
+    "pci_address": fragments.TEXT,
+    "uuid": fragments.TEXT,
+}
+MEMBERS: fragments.Schema = {
+    "cpu": fragments.members(CPU, "processor", "cores"),
+    "ram": fragments.members(RAM, "memory", "size"),
+    "disk": fragments.members(DISK, "disk", "size"),
+    "gpus": fragments.items(
+        fragments.members(GPU, "one GPU; what is left out does not matter"), "one item a GPU"
+    ),
+}
+SCHEMA = fragments.members(MEMBERS, "what it needs")
+
+_CPU = Shape("cpu", CPU.keys(), {"clockspeed": "clock_speed", "cachesize": "cache_size"})
+_RAM = Shape("ram", RAM.keys(), {"clockspeed": "clock_speed"})
+_DISK = Shape("disk", DISK.keys(), {"readspeed": "read_speed", "writespeed": "write_speed"})
+_GPU = Shape("a GPU", GPU.keys())
+_RESOURCES = Shape("resources", MEMBERS.keys(), {"gpu": "gpus"})
+
+_VENDORS = (("NVIDIA", "NVIDIA"), ("AMD", "AMD/ATI"), ("ATI", "AMD/ATI"), ("INTEL", "Intel"))
+MAX_GPUS = 1024
+
+
+def templated(context: Context, node: Tree, path: str, templates: dict[str, Tree]) -> Tree | None:
+    """Return the map of resources together with its template, or None after an error."""
+    name: Tree | None = node
+    if isinstance(node, Mapping):
+        name = node.items.get("name")
+        if name is None:
+            return node
+    if not isinstance(name, Scalar):
+        return node
+    template = templates.get(name.text)
+    if not isinstance(template, Mapping):
+        context.report.error(
+            path,
+            name.mark,
+            f"no template {name.text[:60]!r} in the root's `resources`",
+            context.report.suggest(name.text, templates)
+            or "define it there: `resources: {small: {cpu: ...}}`",
+        )
+        return None
+    if isinstance(node, Mapping):
+        return merge(context, template, node, path)
+    context.spend(template.units, path, node.mark)
+    return template
+
+
+def merge(context: Context, base: Mapping, over: Mapping, path: str) -> Mapping:
+    """Return `base` with the members of `over` on top; maps inside are merged one level down."""
+    context.spend(base.units + over.units, path, over.mark)
+    items = dict(base.items)
+    marks = dict(base.marks)
+    for key, value in over.items.items():
+        below = items.get(key)
+        if isinstance(below, Mapping) and isinstance(value, Mapping):
+            value = Mapping(below.items | value.items, value.mark, below.marks | value.marks)
+        items[key] = value
+        marks[key] = over.mark_of(key)
+    items.pop("name", None)
+    return Mapping(items, over.mark, marks)
+
+
+def read_resources(
+    context: Context, node: Tree, path: str, mark: Mark, templates: dict[str, Tree]
+) -> ResourceSpec:
+    """Return the resources that the allocation needs."""
+    merged = templated(context, node, path, templates)
+    top = None if merged is None else fields(context, _RESOURCES, merged, path, mark)
+    if top is None:
+        return ResourceSpec()
+    cores = 0
+    details: dict[str, dict[str, Any]] = {}
+    if cpu := top.child("cpu", _CPU, required="write `cpu: {cores: 1}`"):
+        cores = _cores(cpu)
+        details["cpu"] = _texts(cpu, "architecture", "model", "vendor") | _cores_limit(cpu, cores)
+        if clock := _optional(cpu, "clock_speed", units.CLOCKS, units.GHZ):
+            details["cpu"]["clock_speed"] = clock
+        if threads := cpu.integer("threads", 0, 1 << 20):
+            details["cpu"]["threads"] = threads
+        if cache := _optional(cpu, "cache_size", units.SIZES, 1):
+            details["cpu"]["cache_size"] = cache
+    ram = 0
+    if memory := top.child("ram", _RAM, required="write `ram: {size: 1}` (GiB)"):
+        ram = _size(memory)
+        details["ram"] = _texts(memory, "type") | _size_limit(memory, ram)
+        if clock := _optional(memory, "clock_speed", units.CLOCKS, units.GHZ):
+            details["ram"]["clock_speed"] = clock
+    disk = 0
+    if storage := top.child("disk", _DISK, required="write `disk: {size: 1}` (GiB)"):
+        # A workload with a limit can write without a disk of its own.
+        disk = _size(storage, may_be_zero=storage.find(LIMIT) is not None)
+        details["disk"] = _texts(storage, "type", "model", "vendor", "interface")
+        details["disk"] |= _size_limit(storage, disk)
+        for key in ("read_speed", "write_speed"):
+            if speed := _optional(storage, key, units.SIZES, 1):
+                details["disk"][key] = speed
+    gpus = [
+        _gpu(gpu)
+        for item_path, item in top.rows("gpus", required="")
+        if (gpu := fields(context, _GPU, item, item_path))
+    ]
+    if len(gpus) > MAX_GPUS:
+        top.error("gpus", f"more than {MAX_GPUS} GPUs", "spread them over several allocations")
+    return ResourceSpec(
+        cores, ram, disk, tuple(gpus), {part: found for part, found in details.items() if found}
+    )
+
+
+def _cores(cpu: Fields) -> int:
+    value = cpu.number("cores", required="the number of cores, such as 1 or 0.5")
+    if value is None:
+        return 0
+    if value <= 0:
+        cpu.error("cores", "cores must be positive", "such as 1 or 0.5")
+        return 0
+    try:
+        return units.centicores(value)
+    except units.UnitFault as fault:
+        cpu.error("cores", str(fault))
+        return 0
+
+
+def _size(part: Fields, *, may_be_zero: bool = False) -> int:
+    hint = "a size such as 1 (GiB), 512MiB or 2GB"
+    amount = part.quantity("size", units.SIZES, units.GIB, required=hint)
+    if amount is not None and (amount < 0 or not amount and not may_be_zero):
+        part.error("size", "size must be positive", hint)
+    return amount or 0
+
+
+def _offer(part: Fields) -> bool:
+    node = part.items.get(LIMIT)
+    return isinstance(node, Scalar) and node.text == OFFER
+
+
+def _cores_limit(cpu: Fields, reserved: int) -> dict[str, Any]:
+    """Return the limit of the cores, if there is one."""
+    if _offer(cpu):
+        return {LIMIT: OFFER}
+    value = cpu.number(LIMIT)
+    if value is None:
+        return {}
+    if value * 100 < reserved:
+        cpu.error(LIMIT, "the limit is below what is reserved", f"at least {reserved / 100:g}, or {OFFER}")
+        return {}
+    return {LIMIT: int(value) if value == value.to_integral_value() else float(value)}
+
+
+def _size_limit(part: Fields, reserved: int) -> dict[str, Any]:
+    """Return the limit of a size, if there is one."""
+    if _offer(part):
+        return {LIMIT: OFFER}
+    amount = part.quantity(LIMIT, units.SIZES, units.GIB)
+    if amount is None:
+        return {}
+    if amount < max(reserved, 1):
+        part.error(LIMIT, "the limit is below what is reserved", f"at least the size and above 0, or {OFFER}")
+        return {}
+    return {LIMIT: amount}
+
+
+def _optional(part: Fields, key: str, known: dict[str, int], default: int) -> int:
+    """Return an amount that may be missing, empty or 0."""
+    node = part.find(key)
+    if node is None or (isinstance(node, Scalar) and not node.text):
+        return 0
+    amount = part.quantity(key, known, default) or 0
+    if amount < 0:
+        part.error(key, f"{key} must not be negative")
+    return amount
+
+
+def _texts(part: Fields, *keys: str) -> dict[str, Any]:
+    found = {key: part.text(key, may_be_empty=True) for key in keys if key in part.items}
+    return {key: text for key, text in found.items() if text}
+
+
+def _gpu(gpu: Fields) -> GpuSpec:
+    vendor = gpu.text("vendor")
+    upper = vendor.upper()
+    return GpuSpec(
+        vendor=next((name for part, name in _VENDORS if part in upper), vendor),
+        model=gpu.text("model"),
+        vram_bytes=_optional(gpu, "vram", units.SIZES, units.GIB),
+        index=gpu.integer("index", 0, MAX_GPUS) if gpu.find("index") is not None else None,
+        pci_address=gpu.text("pci_address"),
+        uuid=gpu.text("uuid"),
+    )

@@ -1,0 +1,147 @@
+"""Cut an ensemble into the parts that providers run, and prepare these parts for them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from capabilities.rules.version import reaches
+from deployments.spec.ensemble.copies import ports_apart
+from deployments.spec.ensemble.graph import far_dependencies
+from deployments.spec.ensemble.model import (
+    END,
+    IMAGE,
+    KEEP,
+    NONE,
+    REDEPLOY,
+    RETRIES_MAX,
+    AllocationSpec,
+    Ensemble,
+    SupervisorSpec,
+    Timing,
+)
+from deployments.spec.ensemble.workload.model import KEEPING_SINCE
+from node.machine.rules.binding import is_loopback
+
+
+def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
+    """Return the ensemble with only these ensemble nodes and what belongs to them.
+
+    Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
+    between ensemble nodes, for which the orchestrator waits, and `backup`, which the orchestrator carries out.
+    Earlier releases do not know `shared`, which only silences a warning.
+    """
+    nodes = {
+        name: replace(
+            spec,
+            peer="",
+            location=None,
+            redundancy=0,
+            failure_recovery=REDEPLOY if spec.redeploys else spec.failure_recovery,
+        )
+        for name, spec in ensemble.nodes.items()
+        if name in names
+    }
+    kept = {item for spec in nodes.values() for item in spec.allocations}
+    allocations = {
+        name: replace(spec, backup=None, volumes=tuple(replace(one, shared=False) for one in spec.volumes))
+        for name, spec in ensemble.allocations.items()
+        if name in kept
+    }
+    for name, others in far_dependencies(ensemble).items():
+        if name in kept:
+            allocations[name] = allocations[name].with_dependencies(dict.fromkeys(others, ()))
+    scripts = {item for spec in allocations.values() for item in spec.provision}
+    supervisor = _supervised(ensemble.supervisor, kept) if ensemble.supervisor else None
+    return replace(
+        ensemble,
+        nodes=nodes,
+        allocations=allocations,
+        edges=(),
+        exclude_peers=(),
+        spread=False,
+        spread_evenly=False,
+        weights={},
+        scripts={name: text for name, text in ensemble.scripts.items() if name in scripts},
+        supervisor=supervisor,
+        max_runtime_ns=0,
+        timing=Timing(),
+    )
+
+
+def for_release(ensemble: Ensemble, version: str) -> Ensemble:
+    """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
+
+    Releases before 0.3 keep neither containers nor unnamed volumes, and have no load balancers. They follow
+    `depends_on` alone, and get no ensemble whose `wait_for` is known to let something start sooner.
+
+    Release 0.1 treats every end of a service as a failure and would restart a service that has succeeded again and
+    again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
+    allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
+    """
+    if not reaches(version, KEEPING_SINCE):
+        specs = {name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
+        nodes = {
+            name: replace(one, ports=ports_apart(one.ports, specs)) for name, one in ensemble.nodes.items()
+        }
+        ensemble = replace(ensemble, allocations=specs, nodes=nodes)
+    if reaches(version, "0.2.0"):
+        return ensemble
+    changed = {}
+    for name, spec in ensemble.allocations.items():
+        kind = "task" if spec.workload.restart_policy == "on-failure" else spec.type
+        check = spec.healthcheck
+        if check is not None and check.type in (IMAGE, NONE):
+            check = None
+        elif check is not None and check.on_unhealthy == KEEP:
+            check = replace(check, on_unhealthy=END, retries=RETRIES_MAX)
+        changed[name] = replace(spec, type=kind, healthcheck=check)
+    return replace(ensemble, allocations=changed)
+
+
+def _before_0_3(spec: AllocationSpec) -> AllocationSpec:
+    undated = tuple(replace(file, modified="") for file in spec.workload.files)
+    workload = replace(spec.workload, keep_container=None, unnamed_volumes=(), files=undated)
+    spec = replace(spec, volumes=tuple(replace(one, stands_for="") for one in spec.volumes))
+    return replace(spec, workload=workload, copy_of="", update=None, rollback=None, revision="", wait_for={})
+
+
+def _supervised(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:
+    return SupervisorSpec(
+        spec.strategy,
+        tuple(name for name in spec.allocations if name in kept),
+        tuple(_supervised(child, kept) for child in spec.children),
+    )
+
+
+def with_environment(spec: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
+    """Return the allocation with further environment variables. Those that the ensemble sets keep their values."""
+    listed = spec.workload.environment
+    known = {item.partition("=")[0] for item in listed}
+    more = [f"{name}={value}" for name, value in sorted(values.items()) if name not in known]
+    if not more:
+        return spec
+    return replace(spec, workload=replace(spec.workload, environment=(*listed, *more)))
+
+
+def addresses_of(
+    ports: Mapping[str, Collection[Mapping[str, Any]]], hosts: Mapping[str, str], names: Mapping[str, str]
+) -> dict[str, str]:
+    """Return environment variables that say where the public ports of allocations are.
+
+    They are called `DMS_WEB_HOST`, and `DMS_WEB_PORT_80` for each port `{public, private}`. `hosts` has the host of
+    each allocation, and `names` its name in the private network, which becomes `DMS_WEB_NAME`.
+    """
+    found = {}
+    for name, given in ports.items():
+        # Other machines cannot reach a port on this machine's loopback.
+        listed = [port for port in given if not is_loopback(str(port.get("address") or ""))]
+        if not listed or not hosts.get(name):
+            continue
+        word = "".join(letter if letter.isalnum() else "_" for letter in name).upper()
+        found[f"DMS_{word}_HOST"] = hosts[name]
+        found[f"DMS_{word}_NAME"] = names[name]
+        for port in listed:
+            found[f"DMS_{word}_PORT_{port['private']}"] = str(port["public"])
+    return found

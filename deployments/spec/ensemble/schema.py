@@ -1,0 +1,24 @@
+"""The JSON Schema of an ensemble file, with which editors complete keys and show their help.
+
+It describes the current form as people write it. `parse` decides what is accepted: it also knows older forms, and rules
+between members that a schema cannot express.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+from deployments.spec.ensemble.fragments import Schema
+from deployments.spec.ensemble.members.root_members import DEFINITIONS, SCHEMA
+
+
+def ensemble_schema() -> Schema:
+    """Return the JSON Schema (draft 2020-12) of an ensemble file."""
+    schema = {
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": "Ensemble",
+        **SCHEMA,
+        "$defs": DEFINITIONS,
+    }
+    # The caller gets a copy, because the readers know their members by the same tables.
+    return deepcopy(schema)

@@ -1,0 +1,37 @@
+"""The meaning of `redundancy` beyond its number: the names of standbys, and what they will not have."""
+
+from __future__ import annotations
+
+from deployments.spec.ensemble.model import Ensemble, NodeSpec
+from deployments.spec.ensemble.problems import Problem, join
+
+HINT = "let the service copy its data to another machine by itself, or leave `redundancy` out"
+
+
+def standby_name(node: str, number: int) -> str:
+    """Return the id that a standby of an ensemble node has in the manifest. `number` counts from 1."""
+    return f"{node}-standby-{number}"
+
+
+def data_warning(ensemble: Ensemble, node: NodeSpec) -> Problem | None:
+    """Return which data a standby of an ensemble node will not have; None if it has no standby, or no volume."""
+    specs = (ensemble.allocations[name] for name in node.allocations if name in ensemble.allocations)
+    paths = [
+        f"{volume.mount_destination} of {spec.name}"
+        for spec in (specs if node.redundancy else ())
+        for volume in spec.volumes
+        if not volume.read_only
+    ]
+    if not paths:
+        return None
+    listed = ", ".join(paths[:3]) + (f" and {len(paths) - 3} more" if len(paths) > 3 else "")
+    text = (
+        f"a standby of {node.name} will not have what was written to {listed}: volumes stay on their machine, "
+        "so it takes over with empty ones, or with an older copy"
+    )
+    return Problem(join(join("nodes", node.name), "redundancy"), 0, 0, text, HINT)
+
+
+def data_warnings(ensemble: Ensemble) -> list[Problem]:
+    """Return `data_warning` for all ensemble nodes."""
+    return [found for node in ensemble.nodes.values() if (found := data_warning(ensemble, node))]

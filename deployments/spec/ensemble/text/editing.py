@@ -1,0 +1,118 @@
+"""Gives members of a YAML or JSON text other values, and keeps the rest of the text with its comments."""
+
+from __future__ import annotations
+
+import copy
+import json
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import yaml
+
+from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.text.load import load
+from deployments.spec.ensemble.text.tree import plain
+
+Path = tuple[str, ...]
+# Each value costs a reading of the whole text.
+IN_PLACE_MAX_CHARACTERS: Final = 1_000_000
+_UNSEEN: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
+# The remark of a translated compose file about a value that nobody has chosen.
+_ASSUMED: Final = re.compile(r" +# assumed$", re.MULTILINE)
+
+
+def data_of(text: str) -> Any:
+    """Return the values of a text with its placeholders as they are written; None if it cannot be read."""
+    report = Report()
+    tree = load(text, report, literal=True)
+    return None if tree is None or report.errors else plain(tree)
+
+
+def top_of(data: Any) -> tuple[Path, dict[str, Any]]:
+    """Return the members of an ensemble with their path: a document may wrap them."""
+    wrapper = next((key for key in ("V1", "ensembleV1") if key in data), None)
+    return ((wrapper,), data[wrapper]) if wrapper else ((), data)
+
+
+def with_values(text: str, values: Mapping[Path, Any]) -> str:
+    """Return a readable text of a map with these values, which are set in their order.
+
+    Where an alias or a merge would carry a value to other places, the text is written anew, without its comments.
+    """
+    if not values:
+        return text
+    text = text.replace("\r\n", "\n")
+    data = data_of(text)
+    for path, value in values.items():
+        inner = data
+        for key in path[:-1]:
+            inner[key] = inner[key] if isinstance(inner.get(key), dict) else {}
+            inner = inner[key]
+        inner[path[-1]] = copy.deepcopy(value)
+    edited = text
+    try:
+        for path, value in values.items() if len(values) * len(text) <= IN_PLACE_MAX_CHARACTERS else ():
+            edited = _with_value(edited, path, value)
+    except yaml.YAMLError:
+        edited = text
+    if data_of(edited) == data:
+        return edited
+    dumped = yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=1_000)
+    is_yaml = not text.lstrip().startswith("{") and data_of(dumped) == data
+    return dumped if is_yaml else json_of(data, indent=2) + "\n"
+
+
+def json_of(value: Any, *, indent: int | None = None) -> str:
+    """Return JSON that YAML reads as the same: characters that it takes for a line end or refuses are escaped."""
+    text = json.dumps(value, ensure_ascii=False, indent=indent)
+    return _UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def _with_value(text: str, path: Path, value: Any) -> str:
+    node = yaml.compose(text, Loader=yaml.SafeLoader)
+    for depth, name in enumerate(path):
+        if not (isinstance(node, yaml.MappingNode) and node.value):
+            return text
+        pair = next((pair for pair in node.value if pair[0].value == name), None)
+        if (
+            pair is not None
+            and depth + 1 < len(path)
+            and isinstance(pair[1], yaml.MappingNode)
+            and pair[1].value
+        ):
+            node = pair[1]
+            continue
+        for key in reversed(path[depth + 1 :]):
+            value = {key: value}
+        if pair is not None:
+            return _replaced(text, pair[0], pair[1], value)
+        first = node.value[0][0].start_mark
+        member = (
+            f"{json_of(name)}: {json_of(value)}, "
+            if node.flow_style
+            else f"{name}: {json_of(value)}\n{' ' * first.column}"
+        )
+        return text[: first.index] + member + text[first.index :]
+    return text
+
+
+def _replaced(text: str, key: yaml.Node, node: yaml.Node, value: Any) -> str:
+    end = _end(node)
+    if isinstance(node, yaml.SequenceNode) and not node.flow_style and isinstance(value, list) and value:
+        # An item that stays keeps its spelling, so that it is no difference.
+        scalars = (
+            one for one in node.value if isinstance(one, yaml.ScalarNode) and one.style not in ("|", ">")
+        )
+        spelt = {one.value: text[one.start_mark.index : one.end_mark.index] for one in scalars}
+        items = (f"- {spelt.get(str(one)) or json_of(one)}" for one in value)
+        return text[: node.start_mark.index] + f"\n{' ' * node.start_mark.column}".join(items) + text[end:]
+    remark = _ASSUMED.match(text, end)
+    return f"{text[: key.end_mark.index]}: {json_of(value)}{text[remark.end() if remark else end :]}"
+
+
+def _end(node: yaml.Node) -> int:
+    """Return where the last value of a node ends. The end of a block lies behind the comments that follow it."""
+    while isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        node = node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1]
+    return int(node.end_mark.index)

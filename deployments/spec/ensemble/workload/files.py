@@ -1,0 +1,107 @@
+"""Files that are put into a workload before it starts: texts, secrets, uploads and downloads."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+from deployments.spec.ensemble.members.fields import Fields
+from deployments.spec.ensemble.names import SECRET
+from deployments.spec.ensemble.workload import forms
+from deployments.spec.ensemble.workload.forms import Rule
+from deployments.spec.ensemble.workload.records import Record, member
+from deployments.spec.formats.entries import ID_MAX, TIME, is_digest
+
+# Members that the translator and the command line write.
+FILES, BUNDLE, MODIFIED = "files", "bundle", "modified"
+CHECKSUMS: Final = "sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}"
+SECRET_NAME: Final = Rule(SECRET, "such as DB_PASSWORD or lab/vision/DB_PASSWORD", "is no name of a secret")
+_PATH: Final = Rule(
+    lambda path: path.startswith("/") and ".." not in path.split("/") and not path.endswith("/"),
+    "such as /etc/app/config.yml",
+    "is no absolute path of a file",
+)
+_URL: Final = Rule(r"https?://[^\s/@]+(/\S*)?", "such as https://example.org/disk.qcow2", "is no web address")
+_CHECKSUM: Final = forms.text(
+    Rule(CHECKSUMS, "sha256: and 64 digits, or sha512: and 128", "is no checksum"),
+    required="that of the file, as its publisher lists it: sha256:.. or sha512:..",
+)
+_EXCLUDED: Final = {
+    BUNDLE: ("content", "base64", "mode", "url"),
+    "url": ("content", "base64", "mode", "secret"),
+    "secret": ("content", "base64"),
+    "uid": (BUNDLE, "url"),
+    "gid": (BUNDLE, "url"),
+    MODIFIED: (BUNDLE, "url", "secret"),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class File(Record):
+    """One file or folder. Its content is that of `bundle`, `url`, `secret`, `base64` or `content`."""
+
+    WHAT, REQUIRED = "a file", ("path",)
+
+    path: str = member(forms.text(_PATH, required=_PATH.hint), "where it lies in the container")
+    content: str | None = member(forms.CONTENT)
+    base64: str = member(forms.text(), "the content of a file that is no text")
+    mode: str = member(
+        forms.text(Rule("0?[0-7]{3}", 'such as "0755"', "are no rights")),
+        "its rights, such as 0755; default: 0644",
+    )
+    uid: int = member(forms.number(0, ID_MAX), "the user to whom it belongs; default: 0")
+    gid: int = member(forms.number(0, ID_MAX), "its group; default: 0")
+    modified: str = member(
+        forms.text(Rule(TIME, 'seconds since 1970, such as "1700000000.25"', "is no time")),
+        "the time of a file with `content` or `base64`, in seconds since 1970",
+    )
+    bundle: str = member(
+        forms.text(Rule(is_digest, "deploy a compose file with the folder beside it", "is no digest")),
+        "the digest of an uploaded file or folder",
+    )
+    secret: str = member(forms.text(SECRET_NAME), "the name of a secret, whose value is the content")
+    url: str = member(forms.text(), "the web address from which the node downloads it, read-only")
+    checksum: str = member(forms.text(), "that of the file at `url`: sha256:.. or sha512:..")
+    read_only: bool = member(
+        forms.flag(default=True), "a bundle: the container cannot change it; default: true"
+    )
+
+    @property
+    def is_inline(self) -> bool:
+        """Whether the ensemble has its content. The others are mounted, or copied in parts."""
+        return not (self.bundle or self.url)
+
+    def checked(self, written: Fields) -> Self:
+        """Report members that exclude each other, and drop those that do not count."""
+        source = next((key for key in (BUNDLE, "url", "secret") if getattr(self, key)), "")
+        for chosen in (key for key in (source, "uid", "gid", MODIFIED) if key and getattr(self, key)):
+            for key in (key for key in _EXCLUDED[chosen] if written.find(key) is not None):
+                written.error(key, f"`{key}` and `{chosen}` exclude each other", "leave one of them out")
+        if self.bundle:
+            return replace(self, secret="", checksum="")
+        if self.base64 and not _is_base64(self.base64):
+            written.error("base64", "this is not base64", "write text as `content`")
+        checksum = checksum_beside(written, "url", self.url) if self.url else ""
+        content = None if source or self.base64 else self.content or ""
+        return replace(self, checksum=checksum, content=content, read_only=True)
+
+
+def is_web(text: str) -> bool:
+    """Say whether a text is a web address, and not a path or a name."""
+    return text.lower().startswith(("http://", "https://"))
+
+
+def checksum_beside(written: Fields, key: str, url: str) -> str:
+    """Check the web address in the member `key`, and return the checksum beside it."""
+    if error := _URL.error(url):
+        written.error(key, error, _URL.hint)
+    return _CHECKSUM.read(written, "checksum")
+
+
+def _is_base64(text: str) -> bool:
+    try:
+        base64.b64decode(text, validate=True)
+    except ValueError:
+        return False
+    return True

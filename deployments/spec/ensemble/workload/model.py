@@ -1,0 +1,358 @@
+"""The typed form of an execution. Each member stands here once: reader, schema and document follow from it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from deployments.spec.ensemble import fragments
+from deployments.spec.ensemble.members.fields import Fields
+from deployments.spec.ensemble.workload import forms, options
+from deployments.spec.ensemble.workload.build import FOLDER_OR_BUILD, Build, BuildSecret
+from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.forms import Rule
+from deployments.spec.ensemble.workload.hooks import (
+    POST_START,
+    PRE_START,
+    PRE_STOP,
+    SHELL,
+    Hook,
+    PreStartHook,
+    hooks,
+)
+from deployments.spec.ensemble.workload.machine import Disk
+from deployments.spec.ensemble.workload.networks import ENTRIES, Attachment, NetworkEntry
+from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK, RegistryLogin, Ulimit
+from deployments.spec.ensemble.workload.records import DOCKER, Record, member, option
+
+AnyHook = TypeVar("AnyHook", bound=Hook)
+# Members that queries, the translator and the command line name.
+KEEP, UNNAMED, EXPOSE, GRACE = "keep_container", "unnamed_volumes", "expose", "stop_grace_period"
+GRACE_MAX_S: Final = 600.0
+# Every compose file has `keep_container` and `unnamed_volumes`. Sites before this release run them without.
+KEEPING_SINCE: Final = "0.3.0"
+# One feature for the options of release 0.2, because a bid request can name only a few.
+CONTAINER_OPTIONS: Final = "container_options"
+_CONTAINERS: Final = (DOCKER, "containerd")
+_COMMANDS: Final = (*_CONTAINERS, "process")
+_VM: Final = ("vm",)
+_ID: Final = Rule("[0-9a-f]{64}", "all its 64 characters", "is no id of a deployment")
+_of_0_2 = partial(member, since="0.2.0", feature=CONTAINER_OPTIONS)
+_option_of_0_2 = partial(option, since="0.2.0", feature=CONTAINER_OPTIONS)
+
+
+def _namespace(what: str) -> str:
+    return f"docker: the node's own {what}, which its owner must allow"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Workload(Record):
+    """What an allocation runs. `type` names its executor.
+
+    `other` has the members that this release does not know, or not in this form. As in the original, they are stored
+    and passed on, and the rules of confinement look through them.
+    """
+
+    type: str = ""
+    other: Mapping[str, object] = field(default_factory=dict)
+
+    # The image
+    image: str = member(
+        forms.text(),
+        "docker, containerd: registry/name:tag, also with a digest; with `build` only a name for people; "
+        "vm: its disk, as an uploaded file or a path",
+        of=(*_CONTAINERS, *_VM),
+    )
+    build: Build | None = member(
+        FOLDER_OR_BUILD,
+        "docker: the folder from which the node makes the image, or a map with more",
+        since="0.2.0",
+        feature="builds",
+    )
+    platform: str = _of_0_2(
+        forms.text(options.PLATFORM),
+        "docker: the platform of the image, such as linux/arm64",
+        as_in_compose=True,
+    )
+    pull_policy: str = member(
+        forms.choice("missing", "always", "never", default="missing"),
+        "docker: when the registry is asked",
+        since="0.2.0",
+    )
+    registry_login: RegistryLogin | None = member(
+        forms.record(RegistryLogin), "docker: for an image that is not public", since="0.2.0"
+    )
+
+    # The program
+    entrypoint: tuple[str, ...] = member(
+        forms.words('["/bin/tool"]'), "the program, word by word", of=_COMMANDS
+    )
+    # An empty `entrypoint` has always meant the image's, so leaving that out needs a member of its own.
+    image_entrypoint: bool = member(
+        forms.flag(default=True),
+        "docker: without `entrypoint`, that of the image runs; default: true",
+        since="0.3.0",
+    )
+    cmd: tuple[str, ...] = member(
+        forms.words(SHELL), "the command or the program's arguments, word by word", of=_COMMANDS
+    )
+    environment: tuple[str, ...] = member(options.VARIABLES, "KEY=VALUE entries", of=_COMMANDS)
+    secret_environment: tuple[str, ...] = member(
+        options.SECRET_VARIABLES,
+        "docker: entries of `environment` with ${secret:NAME}, as the site stores them",
+    )
+    working_directory: str = member(forms.text(), of=_COMMANDS, engine="WorkingDir")
+    user: str = member(options.USER, of=_CONTAINERS, engine="User")
+    group_add: tuple[str, ...] = _option_of_0_2(
+        forms.texts(options.GROUP, {"type": ["integer", "string"]}),
+        "docker: further groups of its user, by number or name",
+        engine="HostConfig.GroupAdd",
+    )
+    init: bool | None = _of_0_2(forms.STATED_FLAG, "docker: a small init is process 1; default: true")
+    tty: bool = member(
+        forms.flag(), "docker: its program runs in a terminal; default: false", since="0.3.0", engine="Tty"
+    )
+    stdin_open: bool = _of_0_2(forms.flag(), "docker: standard input stays open; default: false")
+    stdin_once: bool = _of_0_2(
+        forms.flag(), "docker: standard input comes from one session and ends with it; default: false"
+    )
+    labels: Mapping[str, str] = _of_0_2(options.LABELS, "docker: labels of the container, for other programs")
+
+    # Its start and its end
+    restart_policy: str = member(forms.choice("no", "on-failure", "always", "unless-stopped"), "docker's own")
+    keep_container: bool | None = member(
+        forms.STATED_FLAG, "docker: restarts use the same container, so its files stay; default: false"
+    )
+    pre_start: tuple[PreStartHook, ...] = member(
+        hooks(PreStartHook), "docker: commands before each start, in containers of their own", since="0.3.0"
+    )
+    post_start: tuple[Hook, ...] = member(
+        hooks(Hook), "docker: commands inside the container after each start", since="0.3.0"
+    )
+    pre_stop: tuple[Hook, ...] = member(
+        hooks(Hook), "docker: commands inside the container before its stop signal", since="0.3.0"
+    )
+    stop_signal: str = _option_of_0_2(
+        forms.text(options.SIGNAL),
+        "docker: the signal that asks it to end; default: the image's",
+        engine="StopSignal",
+    )
+    stop_grace_period: int | None = _of_0_2(
+        forms.duration("docker: the time to end by itself, at most 10m; default: 10s", most_s=GRACE_MAX_S),
+        of=(DOCKER, *_VM),
+    )
+
+    # Its files
+    files: tuple[File, ...] = _of_0_2(
+        forms.records(File),
+        "docker: files that are put into the container before it starts",
+        of=(DOCKER, *_VM),
+    )
+    read_only: bool | None = _of_0_2(
+        forms.STATED_FLAG, "docker: the image's files cannot be changed", engine="HostConfig.ReadonlyRootfs"
+    )
+    unnamed_volumes: tuple[str, ...] = member(
+        forms.texts(options.VOLUME), "docker: folders that are volumes, as if the image declared them"
+    )
+    tmpfs: tuple[str, ...] = _of_0_2(
+        forms.texts(options.IN_MEMORY), "docker: folders in memory, such as /run or /run:size=64m"
+    )
+    shm_size: int = _of_0_2(
+        forms.size("docker: size of /dev/shm, which counts as memory"), engine="HostConfig.ShmSize"
+    )
+
+    # Its network
+    network_mode: str = member(
+        forms.text(schema=fragments.text("", f"{HOST}|{NO_NETWORK}|{SHARED_NETWORK}.+")),
+        "docker: service:NAME, the network of another allocation; none; or host, which the node's owner must allow",
+    )
+    in_networks: tuple[NetworkEntry, ...] = member(
+        ENTRIES, "docker: the networks that it is in; default: only `default`", since="0.3.0"
+    )
+    deployment_network: str = member(
+        forms.text(_ID, schema=fragments.text("", "[0-9a-f]{64}")),
+        "docker: the id of another deployment of its owner, whose network on the same node it joins",
+        since="0.3.0",
+    )
+    expose: tuple[int, ...] = _of_0_2(
+        options.PORTS,
+        "TCP ports inside that people can open; vm: also those that other allocations and health checks reach",
+        of=(DOCKER, *_VM),
+    )
+    hostname: str = _of_0_2(forms.text(options.HOST_NAME), "docker: its own host name; default: its dns_name")
+    domainname: str = _option_of_0_2(
+        forms.text(options.DOMAIN), "docker: the domain of its host name", engine="Domainname"
+    )
+    mac_address: str = _of_0_2(
+        forms.text(options.MAC), "docker: its hardware address in the ensemble's network", as_in_compose=True
+    )
+    network_aliases: tuple[str, ...] = _of_0_2(
+        forms.texts(options.NAME), "docker: further names by which others find it"
+    )
+    links: tuple[str, ...] = _of_0_2(
+        forms.texts(options.LINK),
+        "docker: names by which only it finds others on the same node, such as db:mysql",
+    )
+    extra_hosts: tuple[str, ...] = _of_0_2(
+        options.HOSTS, "docker: entries of /etc/hosts, such as db:10.0.0.5"
+    )
+    dns: tuple[str, ...] = _option_of_0_2(
+        forms.texts(options.ADDRESS), "docker: addresses of its name servers", engine="HostConfig.Dns"
+    )
+    dns_search: tuple[str, ...] = _of_0_2(
+        forms.texts(options.SEARCHED),
+        "docker: domains in which short names are looked up",
+        as_in_compose=True,
+    )
+    dns_opt: tuple[str, ...] = _option_of_0_2(
+        forms.texts(options.RESOLVER),
+        "docker: options of name lookups, such as ndots:1",
+        engine="HostConfig.DnsOptions",
+    )
+
+    # Its limits
+    ulimits: Mapping[str, Ulimit] = _of_0_2(options.ULIMITS, "docker: limits such as nofile: 65536")
+    pids_limit: int = _of_0_2(
+        forms.number(options.NO_LIMIT), "docker: number of processes", as_in_compose=True
+    )
+    cpuset: str = option(
+        forms.text(options.CORES),
+        "docker: the only cores on which it runs, such as 0-3,6",
+        since="0.4.0",
+        engine="HostConfig.CpusetCpus",
+    )
+    oom_score_adj: int = _of_0_2(
+        forms.number(-1000, 1000),
+        "docker: above 0, it ends sooner when memory is short; below 0 the node's owner must allow",
+        as_in_compose=True,
+    )
+
+    # Its rights
+    privileged: bool = member(forms.flag(), "refused unless the node's owner allows it", of=_CONTAINERS)
+    cap_add: tuple[str, ...] = member(
+        forms.listed(Fields.texts, fragments.TEXT),
+        "docker: kernel capabilities that the node's owner must allow",
+    )
+    cap_drop: tuple[str, ...] = _of_0_2(
+        forms.texts(options.CAPABILITY),
+        "docker: kernel capabilities that it does without, or ALL",
+        as_in_compose=True,
+    )
+    security_opt: tuple[str, ...] = _of_0_2(
+        forms.texts(options.SECURITY),
+        "docker: such as no-new-privileges:true; others need the owner's allowance",
+    )
+    devices: tuple[str, ...] = _of_0_2(
+        forms.texts(options.DEVICE), "docker: devices such as /dev/dri, which the node's owner must allow"
+    )
+    device_cgroup_rules: tuple[str, ...] = _of_0_2(
+        forms.texts(options.DEVICE_RULE), "docker: such as c 188:* rmw, which the node's owner must allow"
+    )
+    sysctls: Mapping[str, str] = _of_0_2(
+        options.SYSCTLS, "docker: kernel settings, which the node's owner must allow"
+    )
+    pid: str = member(options.NAMESPACE, _namespace("processes"))
+    ipc: str = member(options.NAMESPACE, _namespace("shared memory"))
+    userns_mode: str = _of_0_2(options.NAMESPACE, _namespace("users"))
+    uts: str = _of_0_2(options.NAMESPACE, _namespace("host name"))
+    cgroup: str = _of_0_2(options.NAMESPACE, _namespace("control groups"))
+    runtime: str = member(forms.choice("runc", "kata", default="runc"), "containerd", of=("containerd",))
+
+    # A virtual machine
+    kernel_image: str = member(forms.text(), "vm, firecracker", of=_VM)
+    kernel_args: str = member(forms.ANY_TEXT, of=_VM)
+    initrd: str = member(forms.ANY_TEXT, of=_VM)
+    disks: tuple[Disk, ...] = member(forms.records(Disk), "vm: further disks", of=_VM)
+    kvm: bool = member(forms.flag(), "vm: only on nodes that do not emulate the processor", of=_VM)
+    uefi: bool = member(
+        forms.flag(), "vm: boot with UEFI, even if the disk has a loader for a BIOS", of=_VM, since="0.3.0"
+    )
+    ssh_keys: tuple[str, ...] = member(
+        forms.listed(partial(Fields.texts, single='write `ssh_keys: ["ssh-ed25519 .."]`'), fragments.TEXT),
+        "vm: public keys with which its first user can log in",
+        of=_VM,
+    )
+    user_data: str = member(forms.ANY_TEXT, "vm: what cloud-init does at the first boot", of=_VM)
+    mmds_message: str = member(
+        forms.ANY_TEXT, "vm, firecracker: data that the guest finds in its cloud-init metadata", of=_VM
+    )
+
+    @classmethod
+    def of(cls, document: Mapping[str, object] | None, executor: str = "") -> Workload:
+        """Return the workload of the stored `params` of an execution."""
+        members, values, other = cls.members(), dict[str, Any](), {}
+        for name, value in (document or {}).items():
+            try:
+                values[name] = members[name].form.load(value)
+            except (KeyError, TypeError):
+                other[name] = value
+        return cls(type=executor, other=other, **values)
+
+    def document(self) -> dict[str, Any]:
+        """Return the `params` of its execution."""
+        return {**self.other, **super().document()}
+
+    @property
+    def later_features(self) -> Iterator[str]:
+        """The features that a site needs for its members."""
+        for name, declared in self.members().items():
+            if declared.since and getattr(self, name) != declared.form.default:
+                yield declared.feature or name
+
+    @property
+    def bundles(self) -> list[str]:
+        """The digests of its uploaded files and folders."""
+        return [
+            *(file.bundle for file in self.files if file.bundle),
+            *([self.build.context] if self.build else ()),
+        ]
+
+    @property
+    def build_secrets(self) -> tuple[BuildSecret, ...]:
+        """The secrets of its build."""
+        return self.build.secrets if self.build else ()
+
+    @property
+    def downloads(self) -> list[str]:
+        """The checksums of the files that its node downloads."""
+        return [file.checksum for file in self.files if file.url]
+
+    @property
+    def attachments(self) -> tuple[Attachment, ...]:
+        """Its networks. One with a way out comes first, because public ports need that."""
+        listed = (entry.attachment for entry in self.in_networks)
+        return tuple(sorted(listed, key=lambda attachment: attachment.network.internal)) or (Attachment(),)
+
+    @property
+    def in_host_network(self) -> bool:
+        """Whether it asks for the machine's network. The original has another word for that."""
+        return (self.network_mode or self.other.get("network")) == HOST
+
+    @property
+    def hooks_before_start(self) -> list[PreStartHook]:
+        """Its `pre_start` hooks, numbered."""
+        return _numbered(PRE_START, self.pre_start)
+
+    @property
+    def hooks_after_start(self) -> list[Hook]:
+        """Its `post_start` hooks, numbered."""
+        return _numbered(POST_START, self.post_start)
+
+    @property
+    def hooks_before_stop(self) -> list[Hook]:
+        """Its `pre_stop` hooks, numbered."""
+        return _numbered(PRE_STOP, self.pre_stop)
+
+
+def _numbered(kind: str, listed: tuple[AnyHook, ...]) -> list[AnyHook]:
+    return [replace(hook, kind=kind, number=number) for number, hook in enumerate(listed, 1)]
+
+
+# The first release that has each feature of a workload.
+FEATURES_SINCE: Final = {
+    declared.feature or name: declared.since
+    for name, declared in Workload.members().items()
+    if declared.since
+}

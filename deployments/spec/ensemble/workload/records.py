@@ -1,0 +1,147 @@
+"""Frozen dataclasses that read, store and describe themselves. Each member is declared once, with its form."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, fields
+from functools import cache
+from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+
+from deployments.spec.ensemble import fragments
+from deployments.spec.ensemble.members.fields import Fields, Shape
+
+Value = TypeVar("Value")
+DOCKER: Final = "docker"
+
+
+@dataclass(frozen=True)
+class Form(Generic[Value]):
+    """A kind of value, such as a list of texts.
+
+    `read` takes a member from what a person has written, and reports its faults. `load` takes it from a stored
+    document, and raises TypeError for another kind of value.
+    """
+
+    schema: fragments.Schema
+    default: Value
+    read: Callable[[Fields, str], Value]
+    load: Callable[[object], Value]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """What a record knows about one of its members. `member` explains the fields."""
+
+    form: Form[Any]
+    about: str
+    of: Collection[str]
+    since: str
+    feature: str
+    engine: str
+    as_in_compose: bool
+    always: bool
+
+
+def member(
+    form: Form[Value],
+    about: str = "",
+    *,
+    of: Collection[str] = (DOCKER,),
+    since: str = "",
+    feature: str = "",
+    engine: str = "",
+    as_in_compose: bool = False,
+    always: bool = False,
+) -> Value:
+    """Declare a member of a record. A document has it if it differs from its default, or `always`.
+
+    The other options are for a workload. `of`: the types of execution that know the member. `since`: the first release
+    that does not ignore it; a bid request then names its `feature`, by default the member itself. `engine`: the place
+    in Docker's document of a container that takes its value as it is. `as_in_compose`: a service has the same member.
+    """
+    known = Member(
+        form=form,
+        about=about,
+        of=of,
+        since=since,
+        feature=feature,
+        engine=engine,
+        as_in_compose=as_in_compose,
+        always=always,
+    )
+    if isinstance(form.default, dict):
+        return field(default_factory=type(form.default), metadata={Member: known})
+    return field(default=form.default, metadata={Member: known})
+
+
+def option(form: Form[Value], about: str, *, since: str, engine: str, feature: str = "") -> Value:
+    """Declare an option that goes from a compose file to the engine unchanged. It needs no code anywhere else."""
+    return member(form, about, since=since, feature=feature, engine=engine, as_in_compose=True)
+
+
+@dataclass(frozen=True)
+class Record:
+    """A map of an ensemble. Errors call it `WHAT`, and have `HINTS` for members that it does not have."""
+
+    WHAT: ClassVar[str] = ""
+    REQUIRED: ClassVar[tuple[str, ...]] = ()
+    HINTS: ClassVar[Mapping[str, str]] = {}
+
+    @classmethod
+    @cache
+    def members(cls) -> Mapping[str, Member]:
+        """Return its members by their names."""
+        return {one.name: one.metadata[Member] for one in fields(cls) if Member in one.metadata}
+
+    @classmethod
+    def properties(cls) -> fragments.Schema:
+        """Return the JSON Schema of each member."""
+        return {
+            name: declared.form.schema | ({"description": declared.about} if declared.about else {})
+            for name, declared in cls.members().items()
+            if declared.form.schema
+        }
+
+    @classmethod
+    @cache
+    def shape(cls) -> Shape:
+        """Return the members that people may write."""
+        return Shape(cls.WHAT, cls.properties().keys(), hints=cls.HINTS)
+
+    @classmethod
+    def read(cls, written: Fields, *, without: Collection[str] = ()) -> Self:
+        """Return the record that a person has written, and report its faults. The caller reads those `without`."""
+        present = written.shape.known & {*written.items, *cls.REQUIRED}.difference(without)
+        values = {
+            name: one.form.read(written, name) for name, one in cls.members().items() if name in present
+        }
+        return cls(**values).checked(written)
+
+    def checked(self, written: Fields) -> Self:
+        """Report the faults between its members, and return it in one form for all ways to write it."""
+        return self
+
+    @classmethod
+    def load(cls, document: object) -> Self:
+        """Return the record of a stored document. Raise TypeError for another document."""
+        members = cls.members()
+        if not isinstance(document, Mapping) or not document.keys() <= members.keys():
+            raise TypeError(f"this is not {cls.WHAT}")
+        return cls(**{name: members[name].form.load(value) for name, value in document.items()})
+
+    def document(self) -> dict[str, Any]:
+        """Return the JSON object that is stored, and that travels to other sites."""
+        return {
+            name: json_of(value)
+            for name, declared in self.members().items()
+            if (value := getattr(self, name)) != declared.form.default or declared.always
+        }
+
+
+def json_of(value: object) -> Any:
+    """Return the value of a member as JSON has it."""
+    if isinstance(value, Record):
+        return value.document()
+    if isinstance(value, Mapping):
+        return {name: json_of(item) for name, item in value.items()}
+    return [json_of(item) for item in value] if isinstance(value, tuple) else value

@@ -1,0 +1,189 @@
+"""A bundle: one file or folder that travels. Its digest names all of its content.
+
+The digest is the BLAKE3 hash of a small document, which lists the chunks of the list of entries:
+
+    {"V1": {"type": "folder", "entries": 3, "bytes": 5, "list": ["a1b2.."]}}
+
+All of this consists of chunks, like the files themselves. So one mechanism stores, checks and carries everything, and
+no step needs the whole list in memory.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from blake3 import blake3
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    SIZE_MAX,
+    Entry,
+    Unfit,
+    checked,
+    is_digest,
+)
+from deployments.spec.formats.repository import Repository
+
+# A request names at most so many chunks. With their digests it stays far below 1 MiB.
+ASKED_MAX: Final = 4_000
+# The longest line: a file of 4 TiB.
+LINE_MAX: Final = 1 << 29
+
+# The folder of an owner's travelling files, among that owner's volumes.
+FILES_VOLUME: Final = ".files"
+# The same for the caches of the owner's builds.
+CACHES_VOLUME: Final = ".build-caches"
+
+Reads = Callable[[str], bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """The first document of a bundle. `origin` is the repository from which the site has fetched it."""
+
+    type: str
+    entries: int
+    size: int
+    list: tuple[str, ...]
+    origin: Repository | None = None
+
+    def document(self) -> bytes:
+        """Return its bytes, whose hash is the digest of the bundle."""
+        body = {"type": self.type, "entries": self.entries, "bytes": self.size, "list": self.list}
+        if self.origin is not None:
+            body["git"] = {"address": self.origin.address, "dockerfile": self.origin.dockerfile}
+        return json.dumps({"V1": body}, separators=(",", ":")).encode()
+
+    @property
+    def digest(self) -> str:
+        """The name of the bundle."""
+        return digest_of(self.document())
+
+    @classmethod
+    def parse(cls, data: bytes) -> Bundle:
+        """Return the bundle of a document; raise Unfit if it is none."""
+        try:
+            body = json.loads(data)["V1"]
+            found = cls(body["type"], body["entries"], body["bytes"], tuple(body["list"]), _origin(body))
+            numbers = all(type(one) is int and 0 <= one <= SIZE_MAX for one in (found.entries, found.size))
+            if not numbers or found.type not in (FILE, FOLDER) or not all(map(is_digest, found.list)):
+                raise ValueError("a member has an invalid value")
+        except (ValueError, KeyError, TypeError, RecursionError) as fault:
+            raise Unfit(f"this is no bundle: {type(fault).__name__}: {fault}"[:200]) from None
+        return found
+
+    def read(self, read: Reads, *, most: int, most_bytes: int) -> Iterator[Entry]:
+        """Yield the entries, whose chunks `read` returns; raise Unfit where they break a rule."""
+        entries = (Entry.parse(line) for line in lines(map(read, self.list)))
+        count = size = 0
+        for entry in checked(entries, most=most, most_bytes=most_bytes):
+            if count == 0 and (entry.type == FILE) != (self.type == FILE):
+                raise Unfit(f"this is no {self.type}")
+            count, size = count + 1, size + entry.size
+            yield entry
+        if (count, size) != (self.entries, self.size):
+            raise Unfit("the list of entries does not match the bundle")
+
+
+def _origin(body: Any) -> Repository | None:
+    """Return the repository of a document. The files are of use without it, so an unreadable one counts as none."""
+    match body:
+        case {"git": {"address": str(address), "dockerfile": str() | None as dockerfile}}:
+            with suppress(Refusal):
+                return replace(Repository.parse(address), dockerfile=dockerfile)
+    return None
+
+
+def digest_of(data: bytes) -> str:
+    """Return the name of a chunk.
+
+    Both ends of an upload hash every byte. SHA-256 is slower than the disk on processors without instructions for it.
+    """
+    return blake3(data).hexdigest()
+
+
+def pieces(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the same bytes in pieces of the size of a chunk; only the last one may be smaller."""
+    held = bytearray()
+    for block in blocks:
+        held += block
+        while len(held) >= BUNDLE_CHUNK_BYTES:
+            yield bytes(held[:BUNDLE_CHUNK_BYTES])
+            del held[:BUNDLE_CHUNK_BYTES]
+    if held:
+        yield bytes(held)
+
+
+def lines(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines of a text that comes in blocks; raise Unfit if its end is missing."""
+    held: list[bytes] = []
+    for block in blocks:
+        first, *more = block.split(b"\n")
+        held.append(first)
+        for piece in more:
+            yield b"".join(held)
+            held = [piece]
+        if sum(map(len, held)) > LINE_MAX:
+            raise Unfit("an entry is too long")
+    if any(held):
+        raise Unfit("the list of entries ends in the middle")
+
+
+def frame(chunk: bytes) -> bytes:
+    """Return what comes before a chunk in a body: its length in four bytes, the highest first."""
+    return len(chunk).to_bytes(4, "big")
+
+
+def framed(chunks: Iterable[bytes]) -> bytes:
+    """Return chunks as one body."""
+    return b"".join(piece for chunk in chunks for piece in (frame(chunk), chunk))
+
+
+def unframed(body: bytes) -> list[bytes]:
+    """Return the chunks of a body; raise Unfit if it ends in the middle."""
+    found, at = [], 0
+    while at < len(body):
+        end = at + 4 + int.from_bytes(body[at : at + 4], "big")
+        if end > len(body) or end < at + 4 or len(body) < at + 4:
+            raise Unfit("the body ends in the middle of a chunk")
+        found.append(body[at + 4 : end])
+        at = end
+    return found
+
+
+def batches(chunks: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+    """Group chunks, given with their sizes, so that the content of each group fits into one message."""
+    group: list[str] = []
+    size = 0
+    for digest, length in chunks:
+        # Each chunk also costs a few bytes in the message.
+        if group and (size + length + 64 > BUNDLE_CHUNK_BYTES or len(group) >= ASKED_MAX):
+            yield group
+            group, size = [], 0
+        group.append(digest)
+        size += length + 64
+    if group:
+        yield group
+
+
+def sized_chunks(entries: Iterable[Entry]) -> Iterator[tuple[str, int]]:
+    """Yield the chunks that hold the files of these entries, with their sizes."""
+    shared, size = "", 0
+    for entry in entries:
+        if entry.within is None:
+            for number, digest in enumerate(entry.chunks):
+                yield digest, min(BUNDLE_CHUNK_BYTES, entry.size - number * BUNDLE_CHUNK_BYTES)
+            continue
+        digest, at = entry.within
+        if shared and digest != shared:
+            yield shared, size
+        shared, size = digest, at + entry.size
+    if shared:
+        yield shared, size

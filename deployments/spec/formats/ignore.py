@@ -1,0 +1,205 @@
+"""Decides what `.dockerignore` and `.dmsignore` leave out of a folder, by Docker's rules.
+
+Libraries for Git's rules differ in what `**` and exceptions mean. A regular expression for each pattern could take
+exponential time, and a node also reads the patterns of strangers. So all patterns run together as one automaton, whose
+states are the bits of a number.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.entries import FOLDER, Entry, text_of
+
+DMSIGNORE, DOCKERIGNORE = ".dmsignore", ".dockerignore"
+IGNORE_MAX_BYTES: Final = 1 << 17
+_TOKEN: Final = re.compile(r"\*\*/?|\[\^?(?:\\.|[^]\\])+\]|\\.|[^[\\]", re.DOTALL)
+_RANGE: Final = re.compile(r"\\?(.)(?:-\\?(.))?", re.DOTALL)
+# `**/` is three steps: FOLDERS may skip the other two, ANY and a slash.
+STAR, ANY, FOLDERS, END = "*", "**", "**/", ""
+
+# Returns the content of a file of the folder; None if there is none.
+Read = Callable[[str], bytes | None]
+
+
+class Patterns:
+    """The patterns of one file. Raises Refusal for one that Docker refuses, too."""
+
+    def __init__(self, content: bytes, name: str) -> None:
+        if len(content) > IGNORE_MAX_BYTES:
+            raise Refusal("invalid_ignore_file", f"{name} may have {IGNORE_MAX_BYTES >> 10} KiB")
+        self._steps: list[str] = []
+        starts: list[int] = []
+        of_exceptions: list[int] = []
+        for number, line in enumerate(text_of(content).removeprefix("\ufeff").split("\n"), 1):
+            if line.startswith("#") or not (text := line.strip()):
+                continue
+            starts.append(len(self._steps))
+            self._steps += _steps(text, f"{name}, line {number}")
+            if text.startswith("!"):
+                of_exceptions += range(starts[-1], len(self._steps))
+        self._stars, self._any, self._folders, self._last = (
+            self._where(kind.__eq__) for kind in (STAR, ANY, FOLDERS, END)
+        )
+        self._exceptions = self._bits(of_exceptions)
+        self._start = self._skipped(self._bits(starts))
+        self._taking = lru_cache(1_024)(lambda letter: self._where(lambda step: _takes(step, letter)))
+        self._inside = lru_cache(64)(self._entered)
+
+    def matches(self, path: str) -> bool:
+        """Say whether the file or folder at `path` is left out."""
+        folder, _, name = path.rpartition("/")
+        return self._judged(*self._inside(folder), name)[0]
+
+    def excepts_below(self, folder: str) -> bool:
+        """Say whether an exception could name something in a folder."""
+        return bool(self._inside(folder)[0] & self._exceptions)
+
+    def _entered(self, folder: str) -> tuple[int, int]:
+        """Return the state behind the slash of a folder, and the patterns that hold for all that is in it."""
+        state, held = self._start, 0
+        for name in folder.split("/") if folder else ():
+            _, state, held = self._judged(state, held, name)
+            state = self._after(state, "/")
+        return state, held
+
+    def _judged(self, state: int, held: int, name: str) -> tuple[bool, int, int]:
+        """Return whether a name is left out, the state behind it, and the patterns that hold from here on.
+
+        The last pattern decides. Docker skips one that could not change the verdict so far, and then it does not hold
+        for the content of a folder either.
+        """
+        for letter in name:
+            state = self._after(state, letter)
+        left_out, found = False, state & self._last | held
+        while found:
+            bit = found & -found
+            found ^= bit
+            exception = bool(bit & self._exceptions)
+            if bit & held or exception == left_out:
+                held |= bit
+                left_out = not exception
+        return left_out, state, held
+
+    def _after(self, state: int, letter: str) -> int:
+        staying = self._any if letter == "/" else self._any | self._stars
+        return self._skipped((state & self._taking(letter)) << 1 | state & staying)
+
+    def _skipped(self, state: int) -> int:
+        """Add the steps behind wildcards that match nothing."""
+        empty = self._stars | self._any | self._folders
+        while (more := state | (state & empty) << 1 | (state & self._folders) << 3) != state:
+            state = more
+        return state
+
+    def _where(self, test: Callable[[str], bool]) -> int:
+        return self._bits(number for number, step in enumerate(self._steps) if test(step))
+
+    def _bits(self, numbers: Iterable[int]) -> int:
+        found = bytearray(len(self._steps) // 8 + 1)
+        for number in numbers:
+            found[number // 8] |= 1 << number % 8
+        return int.from_bytes(found, "little")
+
+
+def _steps(text: str, place: str) -> list[str]:
+    """Return the steps of a pattern: wildcards, and what takes one letter."""
+    body = text.removeprefix("!").strip()
+    pattern = body and posixpath.normpath(body).lstrip("/")
+    tokens: list[str] = []
+    at = 0
+    while token := _TOKEN.match(pattern, at):
+        tokens.append(token[0])
+        at = token.end()
+    if (text.startswith("!") and not pattern) or at < len(pattern):
+        hint = "close each `[`, write a letter behind each `\\`, and a pattern behind `!`"
+        raise Refusal("invalid_ignore_file", f"{place}: {text[:80]!r} is no pattern", hint=hint)
+    # `**` stands for whole folders, except at the end, and at the beginning before plain text.
+    suffix = pattern.startswith("**") and not set(pattern[2:]) & set("*?[]\\")
+    steps: list[str] = []
+    for number, one in enumerate(tokens):
+        if one == ANY and (suffix or number == len(tokens) - 1):
+            steps.append(ANY)
+        elif one not in (ANY, FOLDERS):
+            steps.append(one)
+        elif steps[-3:-2] != [FOLDERS]:
+            steps += [FOLDERS, ANY, "/"]
+    return [*steps, END]
+
+
+def _takes(step: str, letter: str) -> bool:
+    if step in (STAR, ANY, FOLDERS, END):
+        return False
+    if step == "?":
+        return letter != "/"
+    if not step.startswith("["):
+        return step[-1] == letter
+    ranges = _RANGE.findall(step[1:-1].removeprefix("^"))
+    return any(first <= letter <= (last or first) for first, last in ranges) != step.startswith("[^")
+
+
+@dataclass(frozen=True, slots=True)
+class Ignored:
+    """The files of a folder that stay behind: all that one of the ignore files names, except the paths in `keep`."""
+
+    files: Sequence[Patterns] = ()
+    keep: Collection[str] = ()
+
+    @classmethod
+    def for_upload(cls, read: Read) -> Ignored:
+        """Return what `.dmsignore` names, or else `.dockerignore`."""
+        return cls(list(_first(read, DMSIGNORE, DOCKERIGNORE).values()))
+
+    @classmethod
+    def for_build(cls, read: Read, dockerfile: str) -> Ignored:
+        """Return what Docker leaves out of an image, and what `.dmsignore` names. An inline Dockerfile has no path.
+
+        The node needs the Dockerfile and Docker's patterns, so they are kept. It leaves them out of the image itself.
+        """
+        dockerfile = dockerfile and posixpath.normpath(dockerfile)
+        docker = _first(read, *([f"{dockerfile}{DOCKERIGNORE}"] if dockerfile else []), DOCKERIGNORE)
+        files = [*docker.values(), *_first(read, DMSIGNORE).values()]
+        if (
+            docker and DOCKERIGNORE not in docker
+        ):  # the node must not use it in place of one that does not travel
+            files.append(Patterns(DOCKERIGNORE.encode(), DOCKERIGNORE))
+        return cls(files, (dockerfile, *docker))
+
+    def matches(self, path: bytes) -> bool:
+        """Say whether the file or folder at `path` stays behind, unless something in it travels."""
+        text = text_of(path)
+        return text not in self.keep and any(one.matches(text) for one in self.files)
+
+    def matches_all(self, path: bytes) -> bool:
+        """Say whether a folder stays behind with everything in it."""
+        text = text_of(path)
+        return not any(one.startswith(f"{text}/") for one in self.keep) and any(
+            one.matches(text) and not one.excepts_below(text) for one in self.files
+        )
+
+    def kept(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+        """Yield the entries that do not stay behind, with the folders on their way."""
+        waiting: list[Entry] = []
+        for entry in entries:
+            while waiting and not entry.path.startswith(waiting[-1].path + b"/"):
+                waiting.pop()
+            if not entry.steps or not self.matches(entry.path):
+                yield from waiting
+                waiting.clear()
+                yield entry
+            elif entry.type == FOLDER:
+                waiting.append(entry)
+
+
+def _first(read: Read, *names: str) -> dict[str, Patterns]:
+    """Return the first of these files that exists, by its name."""
+    for name in names:
+        if (content := read(name)) is not None:
+            return {name: Patterns(content, name)}
+    return {}

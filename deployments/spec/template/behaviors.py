@@ -1,0 +1,76 @@
+"""Behaviors that add templates from Git repositories to the site."""
+
+from __future__ import annotations
+
+from django.conf import settings
+from pydantic import Field
+
+from deployments.spec.formats.repository import ADDRESS_MAX
+from deployments.spec.template.library import OWN
+from deployments.spec.template.services import Source, document, source_add, source_remove, sources
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty, Message
+
+
+class TemplateAddRequest(Message):
+    """A Git repository with templates."""
+
+    address: str = Field(
+        alias="Address", max_length=ADDRESS_MAX, description="https://HOST/PATH.git#BRANCH:FOLDER"
+    )
+
+
+class TemplateRemoveRequest(Message):
+    """A repository whose templates the site has."""
+
+    name: str = Field(alias="Name", max_length=64)
+
+
+class TemplateSource(Message):
+    """A repository with the names of its templates."""
+
+    name: str = Field(alias="Name")
+    address: str = Field(alias="Address")
+    commit: str = Field(alias="Commit")
+    templates: list[str] = Field(alias="Templates")
+    wrong: list[str] = Field(alias="Wrong", description="Why other templates of the repository are left out.")
+
+
+class TemplateListResponse(Message):
+    """The repositories."""
+
+    sources: list[TemplateSource] = Field(alias="Sources")
+
+
+def _answer(source: Source) -> TemplateSource:
+    return TemplateSource.model_validate(document(source))
+
+
+@behavior("/dms/node/template/list", request=Empty, response=TemplateListResponse)
+def template_list(call: Call, request: Empty) -> TemplateListResponse:
+    """List the Git repositories from which the site has templates."""
+    return TemplateListResponse(sources=[_answer(one) for one in sources(settings.DMS_HOME.path(OWN))])
+
+
+@behavior(
+    "/dms/node/template/add",
+    request=TemplateAddRequest,
+    response=TemplateSource,
+    changes=True,
+    audit="add the templates of {Address}",
+)
+def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
+    """Offer the templates of a Git repository on the page "New deployment", or bring them up to date."""
+    return _answer(source_add(settings.DMS_HOME.path(OWN), request.address, call.invoker))
+
+
+@behavior(
+    "/dms/node/template/remove",
+    request=TemplateRemoveRequest,
+    response=TemplateSource,
+    changes=True,
+    audit="remove the templates {Name}",
+)
+def template_remove(call: Call, request: TemplateRemoveRequest) -> TemplateSource:
+    """Remove the templates of a repository from the site. Deployments stay."""
+    return _answer(source_remove(settings.DMS_HOME.path(OWN), request.name))

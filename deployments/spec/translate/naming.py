@@ -1,0 +1,48 @@
+"""Choose a valid name for each allocation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from deployments.spec.ensemble.names import LABEL, MAX_LABEL
+from deployments.spec.ensemble.problems import Mark
+from deployments.spec.translate.notes import Notes
+
+_UNFIT = re.compile(r"[^A-Za-z0-9-]+")
+_WORD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*")
+
+
+class Names:
+    """Gives each allocation a unique and valid name."""
+
+    def __init__(self, notes: Notes) -> None:
+        self.notes = notes
+        self._taken: set[str] = set()
+
+    def take(self, name: str, path: str, mark: Mark) -> str:
+        """Return a free name for the service, and note if it differs from its own."""
+        wanted = base = allocation_name(name)
+        number = 2
+        while wanted.lower() in self._taken:
+            wanted = _cut(base, f"-{number}") + f"-{number}"
+            number += 1
+        self._taken.add(wanted.lower())
+        assert LABEL.fullmatch(wanted)
+        if wanted != name:
+            self.notes.lost(path, mark, f"the name {name[:60]!r} is no host name: the allocation is {wanted}")
+        return wanted
+
+
+def allocation_name(service: str) -> str:
+    """Return the name that a service gets, unless another one has that."""
+    return _cut(_UNFIT.sub("-", service).strip("-") or "service", "")
+
+
+def _cut(base: str, suffix: str) -> str:
+    return base[: MAX_LABEL - len(suffix)].rstrip("-") or "s"
+
+
+def mentions(texts: Iterable[str]) -> set[str]:
+    """Return all words of the texts that may be the name of a host."""
+    return {word.rstrip(".-").lower() for text in texts for word in _WORD.findall(text)}

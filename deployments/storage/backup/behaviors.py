@@ -1,0 +1,167 @@
+"""Behaviors that back a volume up, list its backups and their files, and restore one.
+
+A capability includes the paths below it. So whoever may list volumes may list their own backups, and reads no file.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from capabilities.rules.refusal import Refusal
+from capabilities.services import sees_all
+from deployments.models import VolumeBackup
+from deployments.outside import OUTSIDE
+from deployments.selectors import deployment_get
+from deployments.storage.backup import messages, selectors, services
+from deployments.storage.transfer.behaviors import copy_item
+from deployments.storage.transfer.messages import CopyItem
+from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.volume.messages import VolumeInfoRequest
+from node.actors.registry import Call, behavior
+from node.backup.models import Snapshot
+from node.backup.selectors import decides_on
+from node.models import Volume
+from node.peers.services.remote_nodes import machine_named
+
+SAVE: Final = "/dms/node/volume/backup"
+CHOOSE: Final = f"{SAVE}/choose"
+LIST: Final = "/dms/node/volume/list/backups"
+STATE: Final = "/dms/node/volume/info/backup"
+RESTORE: Final = "/dms/node/volume/restore"
+FILES: Final = f"{RESTORE}/files"
+
+
+@behavior(
+    SAVE,
+    request=VolumeInfoRequest,
+    response=messages.VolumeBackupState,
+    changes=True,
+    audit="back up the volume {Name:volume}",
+)
+def volume_backup(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
+    """Begin a backup of a volume into the site's repository."""
+    volume = _own(call, request)
+    services.backups_ask([volume], reason=Snapshot.Reason.REQUEST, now=call.now)
+    return state_of(volume)
+
+
+@behavior(
+    f"{SAVE}/deployment",
+    request=messages.DeploymentBackupRequest,
+    response=messages.VolumeBackupStates,
+    changes=True,
+    audit="back up the volumes of {Deployment:deployment}",
+)
+def deployment_backup(call: Call, request: messages.DeploymentBackupRequest) -> messages.VolumeBackupStates:
+    """Begin a backup of the volumes to which a deployment writes, except those that are left out."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    written = selectors.volumes_written_by(list(deployment.allocations.all()))
+    volumes = [row for row in written if not selectors.left_out_by(row)]
+    services.backups_ask(volumes, reason=Snapshot.Reason.CHANGE, now=call.now)
+    return messages.VolumeBackupStates(volumes=[state_of(row) for row in volumes])
+
+
+@behavior(
+    CHOOSE,
+    request=messages.VolumeLeaveOutRequest,
+    response=messages.VolumeBackupState,
+    changes=True,
+    audit="choose whether the site's backups have the volume {Name:volume}",
+)
+def volume_backup_choose(call: Call, request: messages.VolumeLeaveOutRequest) -> messages.VolumeBackupState:
+    """Leave a volume out of the site's backups, or take it in again."""
+    volume = _own(call, request)
+    services.volume_leave_out(volume, left_out=request.left_out)
+    return state_of(volume)
+
+
+@behavior(STATE, request=VolumeInfoRequest, response=messages.VolumeBackupState)
+def volume_backup_state(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
+    """Say whether a volume is being backed up, how its last backup went, and whether it is left out."""
+    # An operator who applies a version with a backup waits for its end.
+    return state_of(volume_meant(call, request) if sees_all(call.invoker) else _own(call, request))
+
+
+@behavior(LIST, request=messages.VolumeBackupsRequest, response=messages.VolumeBackupsResponse)
+def volume_backups(call: Call, request: messages.VolumeBackupsRequest) -> messages.VolumeBackupsResponse:
+    """List the backups of the caller's volumes, also of deleted ones. Administrators see those of all people."""
+    who = call.invoker
+    rows = (
+        selectors.snapshots_called(who, request.name) if request.name else selectors.snapshots_visible_to(who)
+    )
+    items = [
+        messages.VolumeBackupItem(
+            id=row.pk,
+            name=row.name,
+            node=row.node.name if row.node else "",
+            owner_name=str(row.owner or ""),
+            reason=row.reason,
+            size_bytes=row.size_bytes,
+            created_at=row.created_at.isoformat(),
+        )
+        for row in rows[request.offset : request.offset + request.limit]
+    ]
+    return messages.VolumeBackupsResponse(backups=items, total=rows.count())
+
+
+@behavior(FILES, request=messages.BackupFilesRequest, response=messages.BackupFilesResponse)
+def backup_files(call: Call, request: messages.BackupFilesRequest) -> messages.BackupFilesResponse:
+    """List a folder in a backup of a volume."""
+    snapshot = selectors.snapshot_get(call.invoker, request.id)
+    if OUTSIDE.backed_up is None:
+        raise Refusal("exec_unavailable", "this process cannot read backups", status=503)
+    entries = OUTSIDE.backed_up(snapshot, services.path_in_snapshot(request.path), call.invoker.pk)
+    entries.sort(key=lambda one: (one.type != "dir", one.path.casefold()))
+    files = [
+        messages.BackupFile(
+            path=one.path, type=one.type, size_bytes=one.size, modified_at=one.modified_at.isoformat()
+        )
+        for one in entries[request.offset : request.offset + request.limit]
+    ]
+    return messages.BackupFilesResponse(files=files, total=len(entries))
+
+
+@behavior(
+    RESTORE,
+    request=messages.VolumeRestoreRequest,
+    response=CopyItem,
+    changes=True,
+    audit="restore [{File} from ]backup {Backup} of a volume[ as {As}][ on {To}]",
+)
+def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyItem:
+    """Begin to restore a volume, or one file, from a backup. It goes on as a copy, and arrives whole or not at all."""
+    if request.new_path and not request.path:
+        raise Refusal(
+            "invalid_request", "FileAs: no file is named", hint="name one with File, or leave FileAs out"
+        )
+    transfer = services.restore_open(
+        selectors.snapshot_get(call.invoker, request.id),
+        target=machine_named(request.to) if request.to else None,
+        name=request.new_name or "",
+        replace=request.replace,
+        path=request.path,
+        new_path=request.new_path,
+    )
+    return copy_item(transfer)
+
+
+def _own(call: Call, request: VolumeInfoRequest) -> Volume:
+    volume = volume_meant(call, request)
+    if not decides_on(call.invoker, volume):
+        text = f"only {volume.owner} and administrators deal with the backups of the volume {volume.name}"
+        raise Refusal("not_authorized", text, status=403, capability=call.path)
+    return volume
+
+
+def state_of(volume: Volume) -> messages.VolumeBackupState:
+    """Return how the backups of a volume stand."""
+    row = VolumeBackup.objects.filter(volume=volume).first() or VolumeBackup()
+    return messages.VolumeBackupState(
+        id=volume.pk,
+        name=volume.name,
+        saving=row.asked_at is not None,
+        fault=row.fault,
+        left_out_by=selectors.left_out_by(volume),
+        impossible=selectors.why_not_saved(volume),
+        newest=Snapshot.objects.filter(selectors.snapshots_of(volume)).values_list("pk", flat=True).first(),
+    )

@@ -1,0 +1,157 @@
+"""Reads which volumes get backups, which services want a say in them, and who sees their snapshots."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from django.db.models import Q, QuerySet
+
+from capabilities.models import Identity
+from capabilities.people.naming import called
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import bound_to
+from deployments.lifecycle.version.selectors import readable, wanted_in
+from deployments.models import Allocation, VolumeBackup
+from deployments.spec.ensemble.model import BackupSpec
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.storage.transfer.services import demand_able, why_not_copied
+from deployments.storage.volume.selectors import mounted_by
+from node.backup.models import Snapshot
+from node.backup.selectors import sees_all_backups
+from node.models import Volume
+
+
+@dataclass(frozen=True, slots=True)
+class Writer:
+    """An allocation that may write to a volume, with its member `backup` and the paths at which it has the volume."""
+
+    allocation: Allocation
+    wishes: BackupSpec
+    paths: frozenset[str]
+
+    @property
+    def runs(self) -> bool:
+        """Whether it runs now."""
+        return self.allocation.status == Allocation.Status.RUNNING
+
+    def __str__(self) -> str:
+        return f"{self.allocation.name} of {self.allocation.deployment.name}"
+
+
+def writers_to(volume: Volume) -> list[Writer]:
+    """Return the unfinished allocations that may write to a volume."""
+    return list(_writers(volume, mounted_by([volume])[volume.pk]))
+
+
+def _writers(volume: Volume, keys: list[str]) -> Iterator[Writer]:
+    rows = Allocation.objects.filter(pk__in=keys, node=volume.node_id).select_related("deployment")
+    for row in rows.order_by("pk"):
+        items = [one for one in row.declared.volumes if one.folder == volume.name]
+        # Only the node that has an unnamed volume lists it among the allocation's.
+        paths = (
+            [one.mount_destination for one in items if not one.read_only] if items else [volume.destination]
+        )
+        if paths:
+            yield Writer(row, _wishes_of(row), frozenset(map(posixpath.normpath, paths)))
+
+
+def _wishes_of(row: Allocation) -> BackupSpec:
+    """Return the member `backup` of the wanted version, unless that replaces this instance. A change of it does not."""
+    own, wanted = (
+        wanted_in(key).get(row.name) if readable(key) else None
+        for key in (row.version_id, row.deployment.version_id)
+    )
+    chosen = wanted if own and wanted and own.hash == wanted.hash else own
+    return (chosen and chosen.spec.backup) or BackupSpec()
+
+
+def volumes_written_by(allocations: Sequence[Allocation]) -> list[Volume]:
+    """Return the whole volumes to which allocations may write, or did before they ended."""
+    found = Q(pk__in=[])
+    for row in allocations:
+        names = [one.folder for one in row.declared.volumes if not one.read_only]
+        unnamed = Q(last_allocation=row.pk) & ~Q(deployment_name="")
+        found |= Q(node=row.node_id, owner=row.owner_id) & (Q(name__in=names) | unnamed)
+    return list(
+        Volume.objects.filter(found, delete_wanted=False, incoming_at=None).select_related("node", "owner")
+    )
+
+
+def left_out_by(volume: Volume) -> str:
+    """Return who leaves a volume out of the site's backups; empty if nobody does. All its writers must agree."""
+    if VolumeBackup.objects.filter(volume=volume, left_out=True).exists():
+        return "its owner"
+    writers = writers_to(volume) or list(_writers(volume, [volume.last_allocation]))
+    if writers and all(one.paths <= set(one.wishes.leave_out) for one in writers):
+        return f"the service {writers[0].allocation.name}"
+    return ""
+
+
+def why_not_saved(volume: Volume) -> str:
+    """Return why no backup of a volume can be made; empty if one can."""
+    if why := why_not_copied(volume):
+        return why
+    if volume.node.left_at:
+        return "its machine has left the site"
+    try:
+        demand_able(volume.node)
+    except Refusal as refusal:
+        return refusal.detail
+    return ""
+
+
+def _wanted() -> list[Volume]:
+    """Return the whole volumes of this site's people that nobody leaves out. Other sites save their own."""
+    rows = Volume.objects.filter(delete_wanted=False, incoming_at=None).exclude(
+        owner__kind=Identity.Kind.PEER
+    )
+    rows = rows.exclude(name__in=(FILES_VOLUME, CACHES_VOLUME)).select_related("node", "owner")
+    return [row for row in rows.order_by("pk") if not left_out_by(row)]
+
+
+def volumes_to_save() -> list[Volume]:
+    """Return the volumes of a backup of the site."""
+    return [row for row in _wanted() if not why_not_saved(row)]
+
+
+def volumes_passed_over() -> list[str]:
+    """Return a sentence about each volume that a backup of the site should have, and cannot."""
+    found = ((row, why_not_saved(row)) for row in _wanted())
+    return [f"{row.name} of {row.owner or 'nobody'} on {row.node.name}: {why}" for row, why in found if why]
+
+
+def snapshots_visible_to(identity: Identity) -> QuerySet[Snapshot]:
+    """Return the snapshots of this identity's own volumes, or those of all for an administrator.
+
+    A share gives none: they have what a volume held before it was shared.
+    """
+    rows = Snapshot.objects.exclude(name="").select_related("node", "owner")
+    if bound_to(identity):
+        return rows.none()
+    return rows if sees_all_backups(identity) else rows.filter(owner=identity)
+
+
+def snapshots_called(identity: Identity, key: str) -> QuerySet[Snapshot]:
+    """Return the snapshots of the volumes that a name means. An own volume without any still has that name."""
+    rows = snapshots_visible_to(identity)
+    if Volume.objects.filter(owner=identity, name=key, delete_wanted=False).exists():
+        rows = rows.filter(owner=identity)
+    return called(rows, identity, key, what="volumes with backups")
+
+
+def snapshots_of(volume: Volume) -> Q:
+    """Return the condition for the snapshots of a volume, and of earlier ones of its name and place."""
+    return Q(volume=volume) | Q(node=volume.node_id, folder=volume.folder, name=volume.name)
+
+
+def snapshot_get(identity: Identity, number: int) -> Snapshot:
+    """Return a snapshot of a volume. Raise Refusal unless the identity may see it."""
+    row = snapshots_visible_to(identity).filter(pk=number).first()
+    if row is None:
+        refusal = not_found("backup", str(number))
+        refusal.hint = f"{DMS} volume backups lists them"
+        raise refusal
+    return row

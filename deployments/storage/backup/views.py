@@ -1,0 +1,181 @@
+"""Pages of the backups of volumes: all of them, those of one volume, and one with its files and its restore."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import PurePosixPath
+from typing import Final
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.db.models import Q, QuerySet
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import reverse
+from django.utils import timezone
+from django.views.decorators.http import require_POST, require_safe
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TRANSFER_OPEN
+from deployments.storage.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, state_of
+from deployments.storage.backup.selectors import snapshots_of, snapshots_visible_to
+from deployments.storage.backup.services import path_in_snapshot
+from deployments.storage.transfer.progress import writers_of
+from deployments.storage.transfer.selectors import transfers_visible_to
+from deployments.storage.transfer.services import volume_at
+from deployments.storage.volume.selectors import volumes_visible_to
+from node.backup.models import Snapshot
+from node.backup.selectors import decides_on, repository
+from node.models import Node, Volume
+from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
+
+SORTS: Final = {
+    "made": "created_at",
+    "name": "name",
+    "owner": "owner__name",
+    "node": "node__name",
+    "size": "size_bytes",
+}
+COLUMNS: Final = (
+    ("made", "Made"),
+    ("name", "Volume"),
+    ("owner", "Owner"),
+    ("node", "Machine"),
+    ("size", "Size"),
+)
+RESTORES_SHOWN: Final = 5
+FILES_SHOWN: Final = 200
+
+
+@dataclass(frozen=True, slots=True)
+class Name:
+    """A file or folder of a backup, as its page shows it."""
+
+    path: PurePosixPath
+    type: str
+    size_bytes: int
+    modified_at: datetime
+
+
+@require_safe
+@login_required
+def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
+    """Show the backups of one volume, or all that the person may see, with the last restores."""
+    demand(request, LIST)
+    identity, volume = identity_of(request), _volume(request, pk) if pk is not None else None
+    rows = snapshots_visible_to(identity)
+    recent = Q(state__in=TRANSFER_OPEN) | Q(changed_at__gt=timezone.now() - timedelta(days=1))
+    restores = transfers_visible_to(identity).exclude(snapshot="").filter(recent).order_by("-pk")
+    if volume:
+        rows = rows.filter(snapshots_of(volume))
+        restores = restores.filter(snapshot__in=rows.values("restic_id"))
+    fields = ("name", "owner__name", "node__name")
+    context = {
+        "volume": volume,
+        "state": state_of(volume) if volume else None,
+        "set_up": repository() is not None,
+        "listing": stored_page(rows, request.GET.dict(), fields=fields, sorts=SORTS, first="-made"),
+        "columns": COLUMNS,
+        "restores": restores[:RESTORES_SHOWN],
+    }
+    return render(request, "deployments/backup/list.html", context)
+
+
+@require_POST
+@login_required
+def backup_ask(request: HttpRequest, pk: int) -> HttpResponse:
+    """Back a volume up now, or say whether the site's backups leave it out."""
+    volume = _volume(request, pk)
+    named = {"Name": volume.name, "ID": volume.pk}
+    with refusals_told(request):
+        if "left_out" in request.POST:
+            invoke(request, CHOOSE, named | {"LeftOut": request.POST["left_out"] == "yes"})
+        else:
+            invoke(request, SAVE, named)
+    return redirect("volume-backups", pk=pk)
+
+
+@require_safe
+@login_required
+def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
+    """Show a backup with one of its folders, and the forms that restore it."""
+    demand(request, FILES)
+    snapshot = _snapshot(request, number)
+    there = _volume_now(snapshot)
+    asked = request.GET.get("from", "")
+    first = int(asked) if asked.isdecimal() and len(asked) < 10 else 0  # noqa: PLR2004
+    path, names, total, fault = PurePosixPath("/"), [], 0, ""
+    try:
+        path = PurePosixPath(path_in_snapshot(request.GET.get("path", "/")))
+        answer = invoke(
+            request, FILES, {"Backup": number, "Path": str(path), "Offset": first, "Limit": FILES_SHOWN}
+        )
+        total = answer["Total"]
+        names = [
+            Name(
+                PurePosixPath(one["Path"]),
+                one["Type"],
+                one["SizeBytes"],
+                datetime.fromisoformat(one["ModifiedAt"]),
+            )
+            for one in answer["Files"]
+        ]
+    except Refusal as refusal:
+        fault = refusal.told
+    context = {
+        "snapshot": snapshot,
+        "volume": there,
+        "writers": writers_of(there) if there and not there.missing_at else [],
+        "machines": _machines() if snapshot.node is None or snapshot.node.left_at else (),
+        "path": path,
+        "above": list(reversed(path.parents)),
+        "names": names,
+        "following": first + FILES_SHOWN if first + FILES_SHOWN < total else 0,
+        "fault": fault,
+        "chosen": next((one for one in names if one.path.name == request.GET.get("file")), None),
+        "first": first,
+    }
+    return render(request, "deployments/backup/detail.html", context)
+
+
+@require_POST
+@login_required
+def backup_restore(request: HttpRequest, number: int) -> HttpResponse:
+    """Begin to restore a backup, or one of its files."""
+    there, given = _volume_now(_snapshot(request, number)), request.POST
+    replace = given.get("how") == "replace"
+    asked = {"To": given.get("to"), "File": given.get("file")}
+    if not replace:
+        asked |= {"As": given.get("name"), "FileAs": given.get("file_as")}
+    with refusals_told(request):
+        payload = {key: value for key, value in asked.items() if value}
+        invoke(request, RESTORE, {"Backup": number, "Replace": replace, **payload})
+        messages.info(request, "The restore has begun. You need not wait here.")
+        return redirect(reverse("volume-backups", args=[there.pk]) if there else reverse("volumes-backups"))
+    return redirect("volume-backup", number=number)
+
+
+def _volume(request: HttpRequest, pk: int) -> Volume:
+    identity = identity_of(request)
+    volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
+    if not decides_on(identity, volume):
+        raise Http404
+    return volume
+
+
+def _snapshot(request: HttpRequest, number: int) -> Snapshot:
+    return get_object_or_404(snapshots_visible_to(identity_of(request)), pk=number)
+
+
+def _volume_now(snapshot: Snapshot) -> Volume | None:
+    """Return the volume that has the place of a snapshot now."""
+    return (
+        volume_at(snapshot.node, snapshot.owner, snapshot.name) if snapshot.node and snapshot.owner else None
+    )
+
+
+def _machines() -> QuerySet[Node]:
+    return Node.objects.filter(left_at=None).order_by("created_at")

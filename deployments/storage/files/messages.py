@@ -1,0 +1,129 @@
+"""Requests and responses about files that travel in chunks. A chunk has at most 512 KiB, a message at most 1 MiB."""
+
+from __future__ import annotations
+
+import base64
+from typing import Annotated
+
+from pydantic import Field, StringConstraints
+
+from capabilities.rules.refusal import Refusal
+from deployments.remote.allocation_messages import OfAllocation
+from deployments.spec.formats.bundle import ASKED_MAX
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
+from deployments.spec.formats.repository import ADDRESS_MAX
+from node.actors.rules.message import Message
+
+Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
+
+
+class PartNames(Message):
+    """Chunks of files, by their BLAKE3 hashes."""
+
+    chunks: list[Digest] = Field(alias="Parts", max_length=ASKED_MAX)
+
+
+class MissingParts(Message):
+    """Those chunks that this site does not have."""
+
+    missing: list[str] = Field(alias="Missing")
+
+
+class Parts(Message):
+    """The content of chunks, each in base64."""
+
+    chunks: list[str] = Field(alias="Parts", max_length=ASKED_MAX)
+
+
+class AddParts(Message):
+    """The content of chunks, each in base64.
+
+    A body of type `application/octet-stream` has the chunks as they are, each after its length in four bytes.
+    """
+
+    chunks: list[str | bytes] = Field(alias="Parts", max_length=ASKED_MAX)
+
+    def content(self) -> list[bytes]:
+        """Return the chunks; raise Refusal if one is not base64."""
+        try:
+            return [
+                chunk if isinstance(chunk, bytes) else base64.b64decode(chunk, validate=True)
+                for chunk in self.chunks
+            ]
+        except ValueError:
+            raise Refusal("invalid_request", "Parts: an item is not base64") from None
+
+
+class Stored(Message):
+    """The names of the stored chunks, in the order of the request."""
+
+    chunks: list[str] = Field(alias="Parts")
+
+
+class BundleRequest(Message):
+    """An uploaded file or folder, by its digest."""
+
+    bundle: Digest = Field(alias="Bundle")
+
+
+class BundleResponse(Message):
+    """An upload that the site has: whether it is a file or a folder, its number of entries, and its size."""
+
+    bundle: str = Field(alias="Bundle")
+    type: str = Field(alias="Type")
+    entries: int = Field(alias="Entries")
+    size: int = Field(alias="Bytes")
+
+
+class RepositoryRequest(Message):
+    """The address of a Git repository. A private one needs the caller's secret `git.HOST`."""
+
+    address: str = Field(
+        alias="Address",
+        max_length=ADDRESS_MAX,
+        description="https://HOST/PATH.git#BRANCH:FOLDER; BRANCH can also be a tag or a commit.",
+    )
+    dockerfile: str | None = Field(
+        None,
+        alias="Dockerfile",
+        max_length=PATH_MAX,
+        description="For a build: leave out what the ignore files for this Dockerfile name; empty for an inline one.",
+    )
+
+
+class RepositoryResponse(BundleResponse):
+    """The files of the repository, which ensembles can use like uploaded ones."""
+
+    commit: str = Field(alias="Commit")
+    left_out: list[str] = Field(
+        default_factory=list, alias="LeftOut", description="Files that cannot travel, such as submodules."
+    )
+
+
+class JobPartsRequest(PartNames):
+    """Chunks of a bundle that the ensemble in the path uses, and the orchestrator's bidding round."""
+
+    epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
+    bundle: Digest = Field(alias="Bundle")
+
+
+class ResultsRequest(OfAllocation):
+    """A piece of the archive with the results of an ended allocation."""
+
+    offset: int = Field(0, alias="Offset", ge=0, le=SIZE_MAX)
+    size: int = Field(alias="Bytes", ge=0, le=BUNDLE_CHUNK_BYTES, description="0: only say what there is.")
+
+
+class ResultsResponse(Message):
+    """A piece of an archive, in base64. Without an archive, `Version` is empty."""
+
+    version: str = Field("", alias="Version", description="Changes with the content.")
+    size: int = Field(0, alias="Bytes", description="The size of the whole archive.")
+    data: str = Field("", alias="Data")
+    places: list[str] = Field(
+        [],
+        alias="Places",
+        description="The absolute path of each in the ensemble; empty if there was nothing.",
+    )
+    left_out: list[str] = Field([], alias="LeftOut", description="The missing files, in sentences.")
+    awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")

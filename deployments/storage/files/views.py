@@ -1,0 +1,109 @@
+"""The results of an ended allocation as an HTTP response."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain
+from pathlib import Path
+
+from django.http import HttpResponseBase
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC
+from deployments.access.sharing.checks import CheckedStream, allocation_refused
+from deployments.lifecycle.allocation.logs import DOWNLOADS, Followed, safe_name
+from deployments.models import Allocation
+from deployments.outside import ResultSource
+from deployments.rules import states
+from deployments.spec.formats.archives import sifted
+from deployments.storage.files.services import results_left, results_source
+
+CHUNK_BYTES = 1 << 20
+
+
+def results_answer(allocation: Allocation, identity: Identity, place: str, offset: int) -> HttpResponseBase:
+    """Return the tar archive with the results. Raise Refusal if it is not here, with the reason.
+
+    With a `place`, it has only this file or folder: an absolute path, or a path as the ensemble writes it. Otherwise it
+    may begin at `offset`.
+    """
+    source = results_source()
+    if source.awaited(allocation):
+        raise Refusal(
+            "results_awaited",
+            f"the results of {allocation} are still on their way to this site",
+            status=503,
+            hint="try again in a moment",
+        )
+    path = source.path(allocation)
+    if path is None:
+        raise _missing(allocation)
+    status = path.stat()
+    as_stored = not place and results_left(allocation).sifted
+    if place:
+        read = _part(source, path, _absolute(allocation, place))
+    else:
+        read = _read(path, offset) if as_stored else _from(offset, sifted(_read(path, 0)))
+    response = CheckedStream(
+        Followed(read, threading.Event(), DOWNLOADS.take((identity.pk,))),
+        check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
+        content_type="application/x-tar",
+    )
+    if as_stored:
+        response.headers["Content-Length"] = str(max(0, status.st_size - offset))
+    response.headers["Content-Disposition"] = f'attachment; filename="{safe_name(allocation, "results")}.tar"'
+    response.headers["ETag"] = f'"{status.st_mtime_ns}"'
+    response.headers["X-Content-Type-Options"] = "nosniff"
+    return response
+
+
+def _absolute(allocation: Allocation, place: str) -> str:
+    """Return the absolute path: only the node that ran the allocation knew the folder where a relative one begins."""
+    named = list(allocation.declared.results)
+    places = results_left(allocation).places
+    return places[named.index(place)] if place in named and len(places) == len(named) else place
+
+
+def _part(source: ResultSource, path: Path, place: str) -> Iterator[bytes]:
+    """Return the part of the archive, whose first piece is there already: it shows whether there is any."""
+    chunks = source.part(path, place) if place else iter(())
+    try:
+        first = next(chunks)
+    except (KeyError, StopIteration):
+        detail = f"the results have no {place}" if place else "it was not there when the command ended"
+        raise Refusal("no_results", detail, status=409) from None
+    return chain([first], chunks)
+
+
+def _read(path: Path, offset: int) -> Iterator[bytes]:
+    with path.open("rb", buffering=0) as file:
+        file.seek(offset)
+        yield from iter(partial(file.read, CHUNK_BYTES), b"")
+
+
+def _from(offset: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if offset < len(chunk):
+            yield chunk[offset:]
+        offset = max(0, offset - len(chunk))
+
+
+def _missing(allocation: Allocation) -> Refusal:
+    if not allocation.declared.results:
+        return Refusal(
+            "no_results",
+            f"the ensemble names no results of {allocation}",
+            status=409,
+            hint="write `results: [PATH]` in the allocation",
+        )
+    if allocation.status not in states.ALLOCATION_TERMINAL:
+        return Refusal(
+            "allocation_not_ended",
+            f"{allocation} has not ended: the site keeps its results then",
+            status=409,
+            hint="wait until it has ended",
+        )
+    return Refusal("no_results", f"there are no results of {allocation}: its timeline says why", status=409)

@@ -1,0 +1,155 @@
+"""Behaviors of container images: list them, pull one in advance, and delete one that nothing uses."""
+
+from __future__ import annotations
+
+import re
+
+from django.db.models import QuerySet, Sum
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal, not_found
+from deployments.rules.sharing import Level
+from deployments.rules.users import Users
+from deployments.storage.image.messages import (
+    ImageDeleteRequest,
+    ImageDeleteResponse,
+    ImageItem,
+    ImageListRequest,
+    ImageListResponse,
+    ImagePullRequest,
+    ImagePullResponse,
+)
+from deployments.storage.image.selectors import demand_on_image, images_visible_to, users_of
+from node.actors.registry import Call, behavior
+from node.image.rules import asked_for
+from node.image.services import image_delete_ask, image_pull_ask
+from node.machine.services.ledger import IMAGES
+from node.machine.services.onboarding import require_onboarded
+from node.models import Image
+from node.selectors import node_named
+from node.wake import node_queue, wake
+
+SHOWN = 10
+# The parts of an image's name: https://github.com/distribution/reference
+REFERENCE = re.compile(
+    r"([A-Za-z0-9][A-Za-z0-9.-]*(:\d+)?/)?[a-z0-9]+([._/-]+[a-z0-9]+)*(:\w[\w.-]{0,127})?(@sha256:[0-9a-f]{64})?"
+)
+
+
+@behavior("/dms/node/image/list", request=ImageListRequest, response=ImageListResponse)
+def image_list(call: Call, request: ImageListRequest) -> ImageListResponse:
+    """List the images that the site pulled for the caller and their teams. Administrators see all images."""
+    rows = images_visible_to(call.invoker)
+    if request.node:
+        rows = rows.filter(node=node_named(request.node))
+    if request.search:
+        rows = rows.filter(label__icontains=request.search)
+    page = list(rows.order_by("-size_bytes", "label", "pk")[request.offset : request.offset + request.limit])
+    users = users_of(page, call.invoker)
+    return ImageListResponse(
+        images=[image_item(row, users[row.pk]) for row in page],
+        total=rows.count(),
+        counted_bytes=rows.order_by().aggregate(sum=Sum("counted_bytes"))["sum"] or 0,
+    )
+
+
+@behavior(
+    "/dms/node/image/pull",
+    request=ImagePullRequest,
+    response=ImagePullResponse,
+    changes=True,
+    audit="pull the image {Name}",
+)
+def image_pull(call: Call, request: ImagePullRequest) -> ImagePullResponse:
+    """Pull an image on a node in advance, so that deployments start at once. The node pulls it in the background."""
+    name = request.name.strip()
+    if not REFERENCE.fullmatch(name):
+        raise Refusal(
+            "invalid_request",
+            f"{name[:200]!r} is not the name of an image",
+            hint="write it as for docker pull, such as postgres:17 or registry.example.org/team/tool:1.2",
+        )
+    node = node_named(request.node) if request.node else call.node
+    require_onboarded(node)
+    row = image_pull_ask(node, call.invoker, name)
+    wake(IMAGES, queue=node_queue(node.pk))
+    return ImagePullResponse(ok=True, name=row.wanted, node=node.name)
+
+
+@behavior(
+    "/dms/node/image/delete",
+    request=ImageDeleteRequest,
+    response=ImageDeleteResponse,
+    changes=True,
+    audit="delete the image {Name}",
+    share=Level.MANAGE,
+)
+def image_delete(call: Call, request: ImageDeleteRequest) -> ImageDeleteResponse:
+    """Delete an image that the site has pulled, or cancel its pull. The request is refused while something uses it."""
+    rows = images_visible_to(call.invoker)
+    if request.node:
+        rows = rows.filter(node=node_named(request.node))
+    row = _find(rows, request.name.strip())
+    demand_on_image(call.invoker, row, call.path)
+    if users := users_of([row], call.invoker)[row.pk]:
+        raise _in_use(row, users)
+    image_delete_ask(row)
+    wake(IMAGES, queue=node_queue(row.node_id))
+    return ImageDeleteResponse(ok=True, name=str(row), node=row.node.name, size_bytes=row.size_bytes)
+
+
+def _find(rows: QuerySet[Image], name: str) -> Image:
+    there = list(rows.exclude(image_id=""))
+    keys = asked_for([name], {row.image_id: row.names for row in there})
+    found = [row for row in there if row.image_id in keys] or list(rows.filter(image_id="", wanted=name))
+    if not found:
+        refusal = not_found("image", name)
+        refusal.hint = f"{DMS} image list shows the images that you may see"
+        raise refusal
+    if len(found) > 1:
+        places = ", ".join(row.node.name for row in found[:SHOWN])
+        raise Refusal(
+            "ambiguous",
+            f"{len(found)} nodes have {name}: {places}",
+            status=409,
+            hint="choose one with --node NAME",
+        )
+    return found[0]
+
+
+def _in_use(row: Image, users: Users) -> Refusal:
+    return Refusal(
+        "image_used",
+        f"image {row} is used by {users.named(SHOWN)}",
+        status=409,
+        hint="shut down the deployment that uses it, and delete it if it keeps its containers; "
+        "or remove the container",
+        reasons=tuple(
+            Reason("used", f"{name} uses it", name, hint=f"{DMS} shutdown {name[:8]}")
+            for name in users.allocations[:SHOWN]
+        ),
+    )
+
+
+def image_item(row: Image, users: Users) -> ImageItem:
+    """Return an image as the behavior shows it."""
+    return ImageItem(
+        id=row.image_id,
+        name=str(row),
+        names=row.names,
+        node=row.node.name,
+        state=row.state,
+        progress=row.progress,
+        size_bytes=row.size_bytes,
+        counted_bytes=row.counted_bytes,
+        brought=row.brought,
+        owner=row.owner.did if row.owner else "",
+        owner_name=str(row.owner) if row.owner else "",
+        team=row.team or "",
+        created_at=row.created_at.isoformat(),
+        used_at=row.used_at.isoformat(),
+        allocations=users.allocations,
+        containers=users.containers,
+        later=users.later,
+        others=users.others,
+    )

@@ -1,0 +1,147 @@
+"""Images that a person may see, and what uses them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
+from django.db.models.functions import Concat
+
+from capabilities.models import Identity
+from capabilities.people.services import team_ids
+from capabilities.rules.refusal import Refusal
+from capabilities.services import bound_to, sees_all
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.rules.users import Users
+from deployments.selectors import team_share_lacks, visible_to
+from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.workload.build import BUILD
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.storage.image.rules import Ran, image_of
+from deployments.waiting import Planned, planned, unplaced
+from node.image.rules import asked_for
+from node.machine.rules.instances import public_id
+from node.models import Image, KeptContainer, Node
+from node.volume.people import keeper
+
+
+def images_visible_to(identity: Identity) -> QuerySet[Image]:
+    """Return the images that the site pulled for this identity or its teams. Administrators see all images.
+
+    The team of an image is the one with which the deployment that brought it is shared now. Each row has its name as
+    `team`.
+    """
+    shared = Deployment.objects.filter(team__isnull=False, delete_wanted=False)
+    named = Concat("team__organisation__name", Value("/"), "team__name")
+    team = shared.filter(pk=OuterRef("pulled_for")).values_list(named)
+    rows: QuerySet[Image] = Image.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
+    rows = rows.filter(delete_wanted=False).select_related("node", "owner")
+    if bound_to(identity):
+        return rows.none()
+    if sees_all(identity):
+        return rows
+    of_teams = shared.filter(team__in=team_ids(identity)).values("pk")
+    return rows.filter(Q(owner=identity) | Q(pulled_for__in=of_teams))
+
+
+def demand_on_image(identity: Identity, image: Image, path: str) -> None:
+    """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
+    if image.owner_id == identity.pk or sees_all(identity):
+        return
+    deployment = Deployment.objects.filter(pk=image.pulled_for).first()
+    if why := team_share_lacks(identity, deployment, path) if deployment else f"it belongs to {image.owner}":
+        raise Refusal(
+            "not_authorized",
+            f"{identity} may not invoke {path} on the image {image}: {why}",
+            status=403,
+            hint=f"ask {image.owner} to share more, or an admin of the organisation for another role in the team",
+            capability=path,
+        )
+
+
+def images_used_on(node: Node) -> set[str]:
+    """Return the names of the images that allocations on the node use until they end."""
+    rows = Allocation.objects.filter(node=node, executor="docker").exclude(
+        status__in=states.ALLOCATION_TERMINAL
+    )
+    return images_of(rows)
+
+
+def images_of(rows: QuerySet[Allocation]) -> set[str]:
+    """Return the ids of the images that these instances have, and the names of those that they will get."""
+    names = rows.order_by().values_list("image", "spec__execution__params__image").distinct()
+    return {Ran.parse(had).image_id or str(name) for had, name in names} | set(_built(rows).values())
+
+
+def images_awaited_on(node: Node) -> set[str]:
+    """Return the names of the images that waiting and later work will use if it comes to the node."""
+    waiting = {_image_of(one.spec) for one in unplaced() if one.may_come_to(node)}
+    return waiting.union(*(_images_on(node, one) for one in planned())) - {""}
+
+
+def _images_on(node: Node, work: Planned) -> set[str]:
+    possible = (one for one in work.ensemble.nodes.values() if one.peer in ("", node.peer_id))
+    return {_image_of(work.ensemble.allocations[name]) for one in possible for name in one.allocations}
+
+
+def _image_of(spec: AllocationSpec) -> str:
+    return spec.workload.image if spec.executor == "docker" else ""
+
+
+def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
+    """Return the names of the images that nodes build for allocations."""
+    fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "deployment__person")
+    return {
+        pk: image_of(Workload.of(params), node=node, owner=keeper(owner, person), deployment=deployment)
+        for pk, deployment, node, owner, person, params in rows.filter(
+            spec__execution__params__has_key=BUILD
+        ).values_list(*fields, "spec__execution__params")
+    }
+
+
+def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
+    """Return what uses each image now, in a kept container, or later, as far as `identity` may see it."""
+    whole = sees_all(identity)
+    found = {
+        row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
+        for row in images
+    }
+    nodes: dict[object, dict[str, Image]] = {}
+    for row in images:
+        nodes.setdefault(row.node_id, {})[row.image_id] = row
+    rows = Allocation.objects.filter(node__in=list(nodes), executor="docker")
+    kept = Q(pk__in=KeptContainer.objects.values("allocation_id"))
+    rows = rows.filter(~Q(status__in=states.ALLOCATION_TERMINAL) | kept).order_by("pk")
+    built = _built(rows)
+    names = rows.values_list("pk", "deployment_id", "node_id", "image", "spec__execution__params__image")
+    lines = [
+        (pk, deployment, node_id, Ran.parse(had).image_id or built.get(pk, name))
+        for pk, deployment, node_id, had, name in names
+    ]
+    machines = {row.node for row in images}
+    lines += [
+        (one.key, one.deployment_id, node.pk, _image_of(one.spec))
+        for one in unplaced()
+        for node in machines
+        if one.may_come_to(node)
+    ]
+    seen = dict(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", "name"))
+    for pk, deployment, node_id, reference in lines:
+        there = nodes[node_id]
+        for key in asked_for([str(reference)], {name: row.names for name, row in there.items()}):
+            if deployment in seen:
+                found[there[key].pk].allocations.append(public_id(pk))
+                found[there[key].pk].deployments[public_id(pk)] = seen[deployment]
+            else:
+                found[there[key].pk].others += 1
+    # An update has instances, or waits for their places.
+    for work in (one for one in planned() if not isinstance(one.by, Deployment)):
+        for node in machines:
+            there = nodes[node.pk]
+            for key in asked_for(_images_on(node, work), {name: row.names for name, row in there.items()}):
+                if whole or work.by.owner_id == identity.pk:
+                    found[there[key].pk].later.append(str(work))
+                else:
+                    found[there[key].pk].others += 1
+    return found

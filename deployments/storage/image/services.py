@@ -1,0 +1,131 @@
+"""Disk images by name: add and delete them, and put their files into the ensembles that name them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from django.db import IntegrityError, transaction
+from django.db.models import Sum
+
+from capabilities.models import Identity
+from capabilities.people.naming import called
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.supplies import Supply
+from capabilities.services import sees_all
+from deployments.models import VmImage
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.machine import PLACE, disk_place
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.entries import FILE
+from deployments.storage.files.services import shared_store, store_of
+from node.machine.rules.quantities import show_bytes
+
+VM: Final = "vm"
+_HINT: Final = f"{DMS} vm image delete NAME deletes one"
+NAMES = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
+ROOM = Supply(
+    "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=show_bytes
+)
+
+
+def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
+    """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the owner has it already."""
+    NAMES.demand(own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count())
+    row = VmImage(owner=owner, name=name, url=url, checksum=checksum, bundle=bundle)
+    if bundle:
+        found = store_of(owner).complete(bundle)
+        if found.type != FILE:
+            raise Refusal("invalid_request", "Bundle: this is a folder, not a disk image", status=422)
+        row.size_bytes = found.size
+        demand_disk_room(row, found.size)
+        shared_store().take(store_of(owner).root, bundle)
+    else:
+        row.state = VmImage.State.FETCHING
+    try:
+        with transaction.atomic():
+            row.save(force_insert=True)
+    except IntegrityError:
+        raise Refusal(
+            "name_taken",
+            f"{owner} has an image {name} already",
+            status=409,
+            hint=f"choose another name, or delete it first: {DMS} vm image delete {name}",
+        ) from None
+    return row
+
+
+def demand_disk_room(row: VmImage, size_bytes: int) -> None:
+    """Raise Refusal if an image of this size is more than its owner's part of the room for disk images."""
+    others = VmImage.objects.exclude(pk=row.pk).order_by()
+    held = dict(others.values_list("owner_id").annotate(sum=Sum("size_bytes")))
+    ROOM.demand(own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes)
+
+
+def image_delete(identity: Identity, name: str) -> VmImage:
+    """Delete an image's name. Raise Refusal if somebody else has added it. Virtual machines that use it stay."""
+    row = _image(identity, name)
+    if row is None:
+        raise not_found("image", name)
+    if row.owner_id != identity.pk and not sees_all(identity):
+        raise Refusal(
+            "not_authorized",
+            f"{row.owner or 'another person'} has added the image {name}",
+            status=403,
+            hint="ask them, or an operator of the site, to delete it",
+        )
+    VmImage.objects.filter(pk=row.pk).delete()
+    return row
+
+
+def _image(identity: Identity, name: str) -> VmImage | None:
+    return called(VmImage.objects.all(), identity, name, what="disk images").first()
+
+
+def with_images(owner: Identity, ensemble: Ensemble) -> Ensemble:
+    """Return the ensemble with the files of the images that it names. Raise Refusal if one is unknown."""
+    allocations = dict(ensemble.allocations)
+    for key, spec in ensemble.allocations.items():
+        if spec.executor == VM:
+            workload = _with_files(owner, spec.workload, f"allocations.{key}.execution")
+            allocations[key] = replace(spec, workload=workload)
+    return replace(ensemble, allocations=allocations)
+
+
+def _with_files(owner: Identity, workload: Workload, path: str) -> Workload:
+    files = list(workload.files)
+
+    def placed(image: str, place: str, path: str) -> str:
+        if not image or image.startswith("/"):
+            return image
+        files.append(_file(owner, image, place, path))
+        return place
+
+    image = placed(workload.image, f"{PLACE}/image", path)
+    disks = tuple(
+        replace(disk, image=placed(disk.image, disk_place(index + 1), f"{path}.disks[{index}]"))
+        for index, disk in enumerate(workload.disks)
+    )
+    return replace(workload, image=image, disks=disks, files=tuple(files))
+
+
+def _file(owner: Identity, name: str, place: str, path: str) -> File:
+    """Return the file of a named image, as a member of `files`. Raise Refusal if there is none."""
+    row = _image(owner, name)
+    if row is None:
+        raise Refusal(
+            "image_missing",
+            f"{path}.image: this site has no image {name}",
+            status=409,
+            hint=f"{DMS} vm image list shows them; to upload the file beside the ensemble, "
+            f"write `${{folder:{name}}}`",
+        )
+    if row.bundle and row.state == VmImage.State.FAILED:
+        raise Refusal("image_missing", f"{path}.image: {name}: {row.progress}", status=409)
+    return (
+        File(path=place, bundle=row.bundle)
+        if row.bundle
+        else File(path=place, url=row.url, checksum=row.checksum)
+    )

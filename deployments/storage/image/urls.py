@@ -1,0 +1,13 @@
+"""Pages of container images."""
+
+from __future__ import annotations
+
+from django.urls import path
+
+from deployments.storage.image import views
+
+urlpatterns = [
+    path("", views.image_list, name="images"),
+    path("pull/", views.image_pull, name="image-pull"),
+    path("<int:pk>/delete/", views.image_delete, name="image-delete"),
+]

@@ -1,0 +1,285 @@
+"""Stores secrets, finds their values for a start, and keeps what a log has to hide."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.key import custody
+from capabilities.key.rules.keys import KeyFault, PublicKey
+from capabilities.key.rules.sealing import open_sealed, seal_for
+from capabilities.models import Identity, Team
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from capabilities.services import bound_to
+from deployments.models import Allocation, AllocationSecrets, Secret
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.problems import suggest
+from deployments.spec.ensemble.secrets import (
+    NAME,
+    filled_login,
+    secrets_of,
+    text_of,
+    texts_in,
+)
+from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES, Build
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.options import RegistryLogin
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.services import store_of
+from deployments.storage.secret.rules.masking import NOTHING, Covers, stand_ins
+from deployments.storage.secret.rules.registries import host_in, login_name, registries_in, registry_of
+from deployments.storage.secret.selectors import Usable, usable_by
+
+PURPOSE = b"dms:secret:1"
+SEED_BYTES = 16
+# Between the name of a secret and the seed of an earlier value. No name contains it.
+EARLIER = "@"
+# Older values are in no stored log any more, unless an allocation restarts with each change.
+EARLIER_MAX = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """The value of a secret, and the seed of the stand-ins that replace it in logs."""
+
+    data: bytes
+    seed: bytes
+
+    def __repr__(self) -> str:
+        return "Value(..)"
+
+
+Values = Mapping[str, Value]
+
+
+def secret_set(
+    name: str, data: bytes, *, owner: Identity | None, team: Team | None, by: Identity
+) -> tuple[Secret, bool]:
+    """Store a secret of a person or a team, and return it with whether it is new. Raises Refusal."""
+    if not NAME.fullmatch(name):
+        raise _invalid("Name", f"{name[:60]!r} is no name of a secret", "letters, digits, _, - and dots")
+    if not data:
+        raise _invalid(
+            "Secret", "the value is empty", f"delete the secret instead: {DMS} secret delete {name}"
+        )
+    if len(data) > NUMBERS.secret_max_bytes:
+        limit = f"a secret has at most {NUMBERS.secret_max_bytes} bytes, and this one has {len(data)}"
+        raise _invalid("Secret", limit, "put a large file into a volume")
+    rows = Secret.objects.filter(owner=owner, team=team)
+    if not rows.filter(name=name).exists() and rows.count() >= NUMBERS.secrets_max_count:
+        raise Refusal(
+            "too_many_secrets",
+            f"{team or owner} has {NUMBERS.secrets_max_count} secrets already, which is the limit",
+            status=409,
+            hint=f"delete one that nobody uses: {DMS} secret list",
+        )
+    sealed = custody.seal_secret(os.urandom(SEED_BYTES) + data, PURPOSE)
+    return Secret.objects.update_or_create(
+        owner=owner,
+        team=team,
+        name=name,
+        defaults={"sealed": sealed, "changed_by": by, "changed_at": timezone.now()},
+    )
+
+
+def _invalid(member: str, text: str, hint: str) -> Refusal:
+    reason = Reason("value", text, member, hint=hint)
+    return Refusal("invalid_request", text, status=422, hint=hint, reasons=(reason,))
+
+
+def values_of(owner: Identity, names: Collection[str]) -> dict[str, Value]:
+    """Return the values of these secrets for a deployment of `owner`. Raise Refusal if one is missing."""
+    usable = usable_by(owner)
+    missing = [_missing(name, usable, "") for name in sorted(names) if name not in usable.found]
+    if missing:
+        raise Refusal(
+            "secrets_missing", missing[0].message, status=409, hint=missing[0].hint, reasons=tuple(missing)
+        )
+    rows = {name: usable.found[name].pk for name in names}
+    sealed = dict(Secret.objects.filter(pk__in=rows.values()).values_list("pk", "sealed"))
+    found = {}
+    for name, key in rows.items():
+        opened = custody.unseal_secret(bytes(sealed[key]), PURPOSE)
+        found[name] = Value(opened[SEED_BYTES:], opened[:SEED_BYTES])
+    return found
+
+
+def _missing(name: str, usable: Usable, path: str) -> Reason:
+    if name in usable.unclear:
+        several = " or ".join(f"${{secret:{one}}}" for one in usable.unclear[name])
+        return Reason("secret", f"several of your teams have a secret {name}", path, hint=f"write {several}")
+    team, _, last = name.rpartition("/")
+    command = f"{DMS} secret set {last[:100]}" + (f" --team {team}" if team else "")
+    near = suggest(name, usable.found) if usable.found else ""
+    near = f"{near}; " if near.startswith("did you mean") else ""
+    return Reason("secret", f"there is no secret {name[:100]!r}", path, hint=f"{near}set it: {command}")
+
+
+def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
+    """Return the ensemble with the logins that its owner has for the registries of its images.
+
+    A build gets one: for the first registry of its base images that has any.
+    """
+    images = {
+        name: [login_name(registry) for registry in registries_of(owner, spec.workload)]
+        for name, spec in ensemble.allocations.items()
+        if spec.executor == "docker" and not spec.workload.registry_login
+    }
+    named = {login for logins in images.values() for login in logins}
+    if not named or not Secret.objects.filter(name__in=named).exists():
+        return ensemble
+    usable, allocations = usable_by(owner), dict(ensemble.allocations)
+    for name, logins in images.items():
+        if login := next((one for one in logins if one in usable.found), ""):
+            workload = allocations[name].workload
+            added = RegistryLogin(secret=login, registry=host_in(login) if workload.build else "")
+            allocations[name] = replace(allocations[name], workload=replace(workload, registry_login=added))
+    return replace(ensemble, allocations=allocations)
+
+
+def registries_of(owner: Identity, workload: Workload) -> list[str]:
+    """Return the registries from which an execution gets images."""
+    build = workload.build
+    if not build:
+        return [registry_of(workload.image)]
+    return registries_in(dockerfile_text(owner, build))
+
+
+def dockerfile_text(owner: Identity, build: Build) -> str:
+    """Return the Dockerfile of a build; empty if the owner's files lack it."""
+    text = build.dockerfile_inline
+    with suppress(Refusal):  # `demand_bundles` says what is missing
+        data = None if text else store_of(owner).file(build.context, build.path, DOCKERFILE_MAX_BYTES)
+        text = text or (data or b"").decode(errors="replace")
+    return text
+
+
+def login_of(owner: Identity, image: str) -> RegistryLogin | None:
+    """Return the login of a person for the registry of an image; None without one."""
+    name = login_name(registry_of(image))
+    if name not in usable_by(owner).found:
+        return None
+    return filled_login(RegistryLogin(secret=name), {name: values_of(owner, [name])[name].data})
+
+
+def with_git_login(person: Identity, repository: Repository) -> Repository:
+    """Return a repository with the login that a person has for it. A token for one deployment gets none."""
+    usable = {} if bound_to(person) else usable_by(person).found
+    name = next((one for one in repository.secrets if one in usable), None)
+    return replace(repository, login=values_of(person, [name])[name].data.strip()) if name else repository
+
+
+def secrets_missing(owner: Identity, named: Mapping[str, Collection[str]]) -> list[Reason]:
+    """Return a reason for each secret that deployments of `owner` do not find. `named` has the names by their path."""
+    usable = usable_by(owner)
+    return [
+        _missing(name, usable, path)
+        for path, names in named.items()
+        for name in sorted(set(names) - usable.found.keys())
+    ]
+
+
+def demand_secrets(owner: Identity, ensemble: Ensemble) -> None:
+    """Raise Refusal if the ensemble names secrets that are missing, or that do not fit their place."""
+    used = {name: secrets_of(spec) for name, spec in ensemble.allocations.items()}
+    if not any(used.values()):
+        return
+    if lacking := secrets_missing(owner, {f"allocations.{name}": names for name, names in used.items()}):
+        raise Refusal(
+            "secrets_missing",
+            f"{lacking[0].path}: {lacking[0].message}",
+            status=409,
+            hint=lacking[0].hint,
+            reasons=tuple(lacking),
+        )
+    for allocation, names in used.items():
+        values = values_of(owner, names)
+        for name in texts_in(ensemble.allocations[allocation].workload):
+            text_of(name, values[name].data)
+        size = sum(len(value.data) for value in values.values())
+        if size > NUMBERS.secrets_of_allocation_max_bytes:
+            raise Refusal(
+                "secrets_too_large",
+                f"the secrets of {allocation} have {size} bytes, "
+                f"and at most {NUMBERS.secrets_of_allocation_max_bytes} are possible",
+                status=422,
+                hint="put large files into a volume",
+            )
+
+
+def sealed_values(values: Values, reader: PublicKey) -> bytes:
+    """Return the values as bytes that only the holder of a key can read."""
+    document = {name: [_text(one.seed), _text(one.data)] for name, one in values.items()}
+    return seal_for(reader, json.dumps(document).encode())
+
+
+def opened_values(sealed: bytes) -> dict[str, Value]:
+    """Return the values that were sealed for the node of this process. Raises KeyFault."""
+    document: dict[str, Any] = json.loads(open_sealed(custody.node_key(), sealed))
+    return {
+        name: Value(base64.b64decode(data), base64.b64decode(seed)) for name, (seed, data) in document.items()
+    }
+
+
+def _text(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def secrets_given(allocation: Allocation, values: Values) -> Covers:
+    """Keep the secrets of an allocation that starts, so that its log can hide them. Return everything to hide."""
+    with transaction.atomic():
+        row = AllocationSecrets.objects.select_for_update().filter(pk=allocation.pk).first()
+        # The log of earlier attempts may contain earlier values, so these stay under names of their own.
+        before = values_in(row.sealed) if row is not None else {}
+        seeds = {one.seed for one in values.values()}
+        earlier = {
+            name if EARLIER in name else f"{name}{EARLIER}{one.seed.hex()}": one
+            for name, one in before.items()
+            if one.seed not in seeds
+        }
+        kept = dict(list(earlier.items())[-EARLIER_MAX:]) | dict(values)
+        sealed = sealed_values(kept, custody.node_key().public)
+        AllocationSecrets.objects.update_or_create(pk=allocation.pk, defaults={"sealed": sealed})
+    return _covers(kept.values())
+
+
+def values_before(allocation: Allocation, names: Collection[str]) -> Values | None:
+    """Return the secrets that the allocation had in its last attempt; None if one of these names was not there."""
+    row = AllocationSecrets.objects.filter(pk=allocation.pk).first()
+    known = values_in(row.sealed) if row is not None else {}
+    return {name: known[name] for name in names} if known.keys() >= set(names) else None
+
+
+def covers_of(allocation: Allocation) -> Covers:
+    """Return what the log of an allocation has to hide."""
+    if not secrets_of(allocation.declared):
+        return NOTHING
+    return covers_on([allocation.pk]).get(allocation.pk, NOTHING)
+
+
+def covers_on(allocations: Collection[str]) -> dict[str, Covers]:
+    """Return what to hide for those allocations that have had secrets."""
+    rows = AllocationSecrets.objects.filter(pk__in=allocations).values_list("pk", "sealed")
+    return {key: _covers(values_in(sealed).values()) for key, sealed in rows}
+
+
+def values_in(sealed: bytes | memoryview) -> dict[str, Value]:
+    """Return the values of a row; none if it was written for the node where the allocation was before."""
+    try:
+        return opened_values(bytes(sealed))
+    except KeyFault:
+        return {}
+
+
+def _covers(values: Iterable[Value]) -> Covers:
+    return Covers(tuple(pair for one in values for pair in stand_ins(one.data, one.seed)))

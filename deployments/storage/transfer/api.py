@@ -1,0 +1,57 @@
+"""The REST resource of the copies of volumes."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from django.db.models import QuerySet
+from rest_framework import serializers, viewsets
+
+from capabilities.caller import identity_of
+from deployments.models import Transfer
+from deployments.storage.transfer.selectors import transfers_visible_to
+from node.pages.verbs import Members, Verb, Verbs
+
+
+class TransferSerializer(serializers.ModelSerializer[Transfer]):
+    """The copying of a volume, and how far it is."""
+
+    owner = serializers.CharField(source="owner.did", read_only=True)
+    target = serializers.CharField(source="target.name", read_only=True)
+
+    class Meta:
+        model = Transfer
+        fields = (
+            *("id", "owner", "source", "target", "name", "copy", "replace", "moves", "state", "reason"),
+            *(
+                "left_out",
+                "total_bytes",
+                "sent_bytes",
+                "final_bytes",
+                "created_at",
+                "changed_at",
+                "snapshot",
+                "new_path",
+            ),
+        )
+
+
+class TransferViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Transfer]):
+    """Copies of volumes, under way and ended. `POST /volumes/ID/copy/` begins one."""
+
+    capability = "/dms/node/volume/copy/list"
+    verbs: ClassVar = {"cancel": Verb("/dms/node/volume/copy/cancel")}
+    addressed = ("id",)
+    serializer_class = TransferSerializer
+    queryset = Transfer.objects.none()
+    filterset_fields: ClassVar = ["name", "state", "moves"]
+    ordering_fields: ClassVar = ["name", "created_at"]
+    search_fields: ClassVar = ["name"]
+    ordering: ClassVar = ["-pk"]
+
+    def row(self) -> Members:
+        """Name the copy by its number."""
+        return {"id": self.get_object().pk}
+
+    def get_queryset(self) -> QuerySet[Transfer]:
+        return transfers_visible_to(identity_of(self.request))

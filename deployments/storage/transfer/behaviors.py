@@ -1,0 +1,96 @@
+"""Behaviors that copy a volume, show how far copies are, and cancel one."""
+
+from __future__ import annotations
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import is_root
+from deployments.models import Transfer
+from deployments.rules.states import TransferState
+from deployments.storage.transfer.messages import (
+    CopyCancelRequest,
+    CopyItem,
+    CopyListRequest,
+    CopyListResponse,
+    VolumeCopyRequest,
+)
+from deployments.storage.transfer.selectors import transfers_visible_to
+from deployments.storage.transfer.services import transfer_end, transfer_open
+from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.volume.selectors import demand_on_volume
+from node.actors.registry import Call, behavior
+from node.peers.services.remote_nodes import machine_named
+
+
+@behavior(
+    "/dms/node/volume/copy",
+    request=VolumeCopyRequest,
+    response=CopyItem,
+    changes=True,
+    audit="copy the volume {Name:volume}[ to {To}][ as {As}]",
+)
+def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
+    """Begin to copy a volume to a node of any site. The copy becomes a volume once nothing writes to its source."""
+    row = volume_meant(call, request)
+    demand_on_volume(call.invoker, row, call.path)
+    if request.replace and row.owner_id != call.invoker.pk and not is_root(call.invoker):
+        text = (
+            f"{row.name} belongs to {row.owner}: only they or an administrator may replace a volume of theirs"
+        )
+        raise Refusal("not_authorized", text, status=403, hint="copy it under a name that is free")
+    target = machine_named(request.to) if request.to else row.node
+    return copy_item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
+
+
+@behavior("/dms/node/volume/copy/list", request=CopyListRequest, response=CopyListResponse)
+def copy_list(call: Call, request: CopyListRequest) -> CopyListResponse:
+    """List the copies of the caller's volumes, also those of moves, with their progress."""
+    rows = transfers_visible_to(call.invoker).order_by("-pk")
+    if request.id and not (rows := rows.filter(pk=request.id)):
+        raise not_found("copy", request.id)
+    page = rows[request.offset : request.offset + request.limit]
+    return CopyListResponse(copies=[copy_item(row) for row in page], total=rows.count())
+
+
+@behavior(
+    "/dms/node/volume/copy/cancel",
+    request=CopyCancelRequest,
+    response=CopyItem,
+    changes=True,
+    audit="cancel copy {ID} of a volume",
+)
+def copy_cancel(call: Call, request: CopyCancelRequest) -> CopyItem:
+    """End the copying of a volume, and delete what has arrived. The volume, and one that it would replace, stay."""
+    row = transfers_visible_to(call.invoker).filter(pk=request.id).first()
+    if row is None:
+        raise not_found("copy", request.id)
+    if row.moves:
+        text = f"copy {row.pk} belongs to the move of a deployment"
+        raise Refusal("part_of_move", text, status=409, hint=f"{DMS} cancel DEPLOYMENT ends the move")
+    if not transfer_end(row, TransferState.CANCELLED) and row.state == TransferState.DONE:
+        hint = f"{DMS} volume delete {row.name} --node {row.target.peer_id} deletes it"
+        raise Refusal("ended", f"copy {row.pk} has finished", status=409, hint=hint)
+    return copy_item(row)
+
+
+def copy_item(row: Transfer) -> CopyItem:
+    """Return a transfer as a response has it."""
+    source = row.source if row.source and not row.source.delete_wanted else None
+    return CopyItem(
+        id=row.pk,
+        source=source.name if source else "",
+        source_node=source.node.name if source else "",
+        name=row.name,
+        node=row.target.name,
+        peer=row.target.peer_id,
+        moves=row.moves,
+        restores=bool(row.snapshot),
+        path=row.new_path,
+        state=TransferState(row.state),
+        reason=row.reason,
+        left_out=row.left_out,
+        total_bytes=row.total_bytes,
+        sent_bytes=row.sent_bytes,
+        final_bytes=row.final_bytes,
+        created_at=row.created_at.isoformat(),
+    )

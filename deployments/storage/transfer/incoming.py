@@ -1,0 +1,175 @@
+"""Half-made copies. Such a copy is a volume with `incoming_at`: it counts as disk, and nothing can mount it.
+
+It is made under its final name, so one change of its row makes it a volume. One that replaces a volume is made beside
+that one, which stays whole until then; `volumes_set_aside` exchanges their folders before anything opens one.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from deployments.models import Allocation
+from deployments.rules.states import TRANSFER_OPEN
+from deployments.storage.volume.remote.messages import ReceiveRequest
+from deployments.storage.volume.removal import TAKE_AWAY, volume_delete
+from deployments.storage.volume.room import rooms_on
+from deployments.storage.volume.selectors import mounted_by
+from node.capability.rules.preferences import Facts, compare
+from node.machine.rules.quantities import show_bytes
+from node.machine.rules.resources import Resources
+from node.machine.services.ledger import draining_reasons
+from node.models import Node, Volume
+from node.pages.live import changed
+from node.selectors import onboarded
+from node.volume.people import folder_name, name_parts
+from node.volume.services import BESIDE
+from node.wake import node_queue, wake
+
+# The limit holds for one owner at a time, who may be another site.
+COPIES_MAX: Final = 64
+
+
+def demand_name(there: Volume | None, *, replace: bool) -> None:
+    """Raise Refusal unless a copy can have the name of the volume `there`."""
+    if there is None or there.pk is None or there.incoming_at:
+        return
+    name, node = name_parts(there.name)[0], there.node.name
+    if there.disputed or not (replace or there.missing_at):
+        hint = f"--replace overwrites it, and {DMS} volume delete {name} --node {node} deletes it"
+        raise Refusal("volume_exists", f"{node} has a volume called {name} already", status=409, hint=hint)
+    running = Allocation.objects.filter(
+        pk__in=mounted_by([there])[there.pk], status=Allocation.Status.RUNNING
+    )
+    if there.charges or running.exists():
+        text = f"the volume {name} on {node} is mounted, so a copy cannot replace it"
+        raise Refusal("volume_mounted", text, status=409, hint="first stop what mounts it")
+
+
+def demand_room(node: Node, owner: Identity, size_bytes: int) -> None:
+    """Raise Refusal unless a node of this site has room for a copy of this size."""
+    for left, why in rooms_on(node, owner):
+        if size_bytes > left:
+            raise Refusal("no_room", f"the copy needs {show_bytes(size_bytes)}, and {why}", status=409)
+
+
+def row_for(node: Node, owner: Identity, folder: str, name: str) -> Volume:
+    """Return the locked row of a name, or an unsaved one. Raise Refusal while a deleted volume still has the name."""
+    place = {"node": node, "folder": folder, "name": name}
+    row = Volume.objects.select_for_update().filter(**place).first() or Volume(**place)
+    if row.delete_wanted:
+        text = f"the former volume {name_parts(name)[0]} on {node.name} is still being deleted"
+        raise Refusal("volume_going", text, status=409)
+    row.owner = owner
+    return row
+
+
+def incoming_open(node: Node, owner: Identity, asked: ReceiveRequest, now: datetime) -> Volume:
+    """Return the row of a copy on a node of this site. Raise Refusal if the node does not take it.
+
+    A copy that is whole stays so, however late its request comes.
+    """
+    with transaction.atomic():
+        Node.objects.select_for_update(no_key=True).filter(pk=node.pk).exists()
+        final = row_for(node, owner, folder_name(owner.did), asked.name)
+        if final.copy_key == asked.key and not final.incoming_at:
+            return final
+        row = half_made(final, asked)
+        if row.copy_key != asked.key:
+            if not (asked.replace and final.pk):  # a move that fails returns also to a node that is drained
+                demand_welcome(node, owner, now)
+            demand_name(final, replace=asked.replace)
+            demand_room(node, owner, asked.size_bytes - row.used_bytes)
+        incoming_begin(row, asked, now)
+    return row
+
+
+def half_made(final: Volume, asked: ReceiveRequest) -> Volume:
+    """Return the row, which may be unsaved, in which the copy for the name of `final` is made."""
+    if not asked.replace:
+        return final
+    assert final.owner is not None
+    row = row_for(final.node, final.owner, final.folder, f"{BESIDE}{asked.key}")
+    row.becomes = final.name
+    return row
+
+
+def demand_welcome(node: Node, owner: Identity, now: datetime) -> None:
+    """Raise Refusal unless the node would take work of this owner, too."""
+    owners = {name: value for name, value in node.preferences.items() if name == "owners"}
+    nothing = Resources()
+    facts = Facts(
+        owner=owner.did,
+        executors=frozenset(),
+        needed=nothing,
+        held=nothing,
+        onboarded=nothing,
+        offered=None,
+        now=now,
+    )
+    texts = [reason.message for reason in (*draining_reasons(node), *compare(owners, facts))]
+    if onboarded(node) is None:
+        texts.append("it offers nothing")
+    if texts:
+        raise Refusal("not_taken", f"{node.name} takes no copy: {'; '.join(texts)}", status=409)
+    if (
+        Volume.objects.filter(owner=owner, delete_wanted=False).exclude(incoming_at=None).count()
+        >= COPIES_MAX
+    ):
+        raise Refusal("too_many_copies", f"{owner} has {COPIES_MAX} unfinished copies here", status=429)
+
+
+def incoming_begin(row: Volume, asked: ReceiveRequest, now: datetime) -> None:
+    """Store a row as the half-made copy that is asked for."""
+    row.incoming_at = now
+    _store(row, asked)
+
+
+def incoming_whole(final: Volume, asked: ReceiveRequest, now: datetime) -> None:
+    """Store a row as the volume that a copy has become."""
+    # A list of its site that was asked for before `created_at` does not have it, and must not make it missing.
+    final.incoming_at, final.measured_at, final.created_at = None, None, now
+    _store(final, asked)
+
+
+def _store(row: Volume, asked: ReceiveRequest) -> None:
+    row.copy_key, row.missing_at, row.mounted_at, row.last_allocation = asked.key, None, None, ""
+    if not row.becomes:
+        row.deployment_name, row.allocation_name = asked.deployment_name, asked.allocation_name
+        row.destination, row.deployment_key = asked.destination, asked.deployment_key
+    row.save()
+    changed(f"node.{row.node_id}", f"identity.{row.owner_id}")
+
+
+def incoming_keep(node: Node, owner: Identity, asked: ReceiveRequest, now: datetime) -> Volume:
+    """Make a whole copy on a node of this site a volume, and return that. Raise Refusal while its name is in use."""
+    with transaction.atomic():
+        final = row_for(node, owner, folder_name(owner.did), asked.name)
+        if final.copy_key == asked.key and not final.incoming_at:
+            return final
+        row = half_made(final, asked)
+        if row.copy_key != asked.key:
+            raise not_found("copy", asked.name)
+        if row.becomes:
+            demand_name(final, replace=True)
+            Volume.objects.filter(pk=row.pk).update(delete_wanted=True)
+        incoming_whole(final, asked, now)
+        wake(TAKE_AWAY, queue=node_queue(node.pk))
+    return final
+
+
+def incoming_forget(now: datetime) -> int:
+    """Delete the half-made copies on this site's nodes for which nobody has come for long. Return their number."""
+    old = now - timedelta(seconds=NUMBERS.transfer_patience_s)
+    rows = Volume.objects.filter(node__site="", incoming_at__lt=old, delete_wanted=False)
+    rows = rows.exclude(exec_sessions__seen_at__gt=old).exclude(copied_by__state__in=TRANSFER_OPEN)
+    left = list(rows.select_related("node"))
+    for row in left:
+        volume_delete(row)
+    return len(left)

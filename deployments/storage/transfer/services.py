@@ -1,0 +1,179 @@
+"""Transfers as rows: opened, finished, cancelled. A worker of the host node does the copying (`workers/transfer`)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Transfer, Update, VolumeBackup
+from deployments.rules.states import TRANSFER_OPEN, TransferState
+from deployments.services.stop import ADVANCE
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.storage.transfer.incoming import demand_name, demand_room, demand_welcome
+from deployments.storage.volume.removal import volume_delete
+from node.models import Node, Peer, Volume
+from node.pages.live import changed
+from node.peers.rules.multiaddr import is_multiaddr
+from node.wake import NETWORK, wake
+
+# The first release whose sites send and receive volumes.
+COPY_SINCE: Final = "0.3.0"
+COPY: Final = "workers.tasks.transfers.copy"
+FINISH: Final = "workers.tasks.transfers.finish"
+
+
+def transfer_open(
+    volume: Volume, target: Node, *, update: Update | None = None, replace: bool = False, name: str = ""
+) -> Transfer:
+    """Begin to copy a volume, which may be written meanwhile. Raise Refusal if that cannot work.
+
+    The copy has the volume's name unless it gets another `name`. With `replace`, it begins with the files of the
+    target's volume of that name, which stays whole until the finished copy takes its place.
+    """
+    name = name or volume.name
+    with transaction.atomic():
+        # The transfers of one owner are opened in turn.
+        Identity.objects.select_for_update(no_key=True).filter(pk=volume.owner_id or 0).exists()
+        owner = demand_possible(volume, target, replace=replace, name=name)
+        transfer = Transfer.objects.create(
+            owner=owner,
+            source=volume,
+            target=target,
+            name=name,
+            replace=replace,
+            update=update,
+            moves=update is not None,
+            total_bytes=volume.used_bytes,
+        )
+        wake(COPY, transfer.pk, queue=NETWORK)
+    return transfer
+
+
+def demand_possible(volume: Volume, target: Node, *, replace: bool = False, name: str = "") -> Identity:
+    """Raise Refusal if `transfer_open` would; write nothing. Return the owner of the volume.
+
+    Another site checks its room when the copying begins.
+    """
+    name, owner = name or volume.name, volume.owner
+    if (why := why_not_copied(volume)) or owner is None:
+        text = f"the volume {volume.name} on {volume.node.name} cannot be copied: {why or 'it has no owner'}"
+        raise Refusal("not_copied", text, status=409)
+    if (target.pk, name) == (volume.node_id, volume.name):
+        text = f"the volume {name} is on {target.name} already"
+        raise Refusal("same_place", text, status=409, hint="name another node, or give the copy another name")
+    for node in (volume.node, target):
+        demand_able(node)
+    demand_target(target, owner, name, volume.used_bytes, replace=replace)
+    return owner
+
+
+def demand_target(target: Node, owner: Identity, name: str, size_bytes: int, *, replace: bool) -> None:
+    """Raise Refusal unless a node can get a volume of this name and size."""
+    there = volume_at(target, owner, name)
+    under_way = Transfer.objects.filter(state__in=TRANSFER_OPEN, owner=owner)
+    busy = under_way.filter(target=target, name=name) | under_way.filter(source=there.pk if there else 0)
+    if other := busy.first():
+        text = f"the volume {name} on {target.name} is part of a copy that has not ended"
+        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {other.pk} ends it")
+    demand_name(there, replace=replace)
+    if not target.site:
+        if not (replace and there):
+            demand_welcome(target, owner, timezone.now())
+        demand_room(target, owner, size_bytes)
+
+
+def volume_at(node: Node, owner: Identity, name: str) -> Volume | None:
+    """Return the owner's volume of this name on a node, if there is one."""
+    rows = Volume.objects.filter(node=node, owner=owner, name=name, delete_wanted=False)
+    return rows.select_related("node").first()
+
+
+def why_not_copied(volume: Volume) -> str:
+    """Return why no copy of a volume can be made; empty if its row has no reason."""
+    reasons = (
+        (volume.delete_wanted, "it is deleted"),
+        (volume.missing_at, "its files are gone"),
+        (volume.incoming_at, "it is a copy that is not whole yet"),
+        (volume.disputed, "several people used it, and no administrator has said whose it is"),
+        (volume.name == FILES_VOLUME, "it holds uploaded files, which travel by themselves"),
+        (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each node makes itself"),
+        (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
+    )
+    return next((why for holds, why in reasons if holds), "")
+
+
+def demand_able(node: Node) -> None:
+    """Raise Refusal unless volumes can travel to and from a node."""
+    if not node.site:
+        return
+    peer = Peer.objects.filter(did=node.site).first()
+    if peer is None:
+        raise Refusal("not_found", f"the site of {node.name} is no longer known", status=409)
+    if not peer.reaches(COPY_SINCE):
+        runs = f"release {peer.version}" if peer.version else "an earlier release"
+        text = f"{peer} runs {runs}, which can neither send nor receive volumes: {COPY_SINCE} can"
+        raise Refusal("older_release", text, status=409)
+    if all(map(is_multiaddr, peer.addresses)):
+        text = f"{peer} has published no https:// address, and volumes do not travel over libp2p"
+        raise Refusal("no_https", text, status=409)
+
+
+def transfer_finish(transfer: Transfer) -> None:
+    """Copy the rest, and make the copy a volume. Nothing may write to the source any more."""
+    if transfer_set(transfer, TransferState.FINISHING, was=(TransferState.COPYING, TransferState.CAUGHT_UP)):
+        wake(FINISH, transfer.pk, queue=NETWORK)
+
+
+def transfer_cancel(transfer: Transfer) -> None:
+    """End a transfer, and delete its unfinished copy. A finished copy stays, but deployments return to the source."""
+    if not transfer_end(transfer, TransferState.CANCELLED) and transfer.source_id:
+        Volume.objects.filter(pk=transfer.copy_id or 0).update(mounted_at=None, deployment_key="")
+
+
+def backups_follow(source: Volume, copy: Volume) -> None:
+    """Give the backups of a volume that has moved to the row of its new place, with the wish to be left out."""
+    source.snapshots.update(volume=copy, node=copy.node_id, folder=copy.folder)
+    if VolumeBackup.objects.filter(volume=source, left_out=True).exists():
+        VolumeBackup.objects.update_or_create(volume=copy, defaults={"left_out": True})
+
+
+def source_delete(transfer: Transfer) -> None:
+    """Delete the source of a finished transfer, unless it is gone. Raise Refusal while something else mounts it."""
+    done = Volume.objects.filter(transfers=transfer, transfers__state=TransferState.DONE, delete_wanted=False)
+    for row in done.select_related("node"):
+        volume_delete(row)
+
+
+def transfer_end(transfer: Transfer, state: TransferState, reason: str = "") -> bool:
+    """End a transfer that has not finished, and delete its copy. Return False if it had ended before."""
+    with transaction.atomic():
+        ended = transfer_set(transfer, state, reason)
+        if ended and transfer.copy and transfer.copy.incoming_at and not transfer.copy.delete_wanted:
+            volume_delete(transfer.copy)
+    return ended
+
+
+def transfer_set(
+    transfer: Transfer, state: TransferState, reason: str = "", *, was: Collection[str] = TRANSFER_OPEN
+) -> bool:
+    """Give a transfer a state, if it is in one of `was`, and wake the engine. `transfer` is read again."""
+    now = timezone.now()
+    rows = Transfer.objects.filter(pk=transfer.pk, state__in=was)
+    done = rows.update(state=state, reason=reason, changed_at=now, due_at=now)
+    transfer.refresh_from_db()
+    if done:
+        transfer_announce(transfer)
+    return bool(done)
+
+
+def transfer_announce(transfer: Transfer) -> None:
+    """Tell open pages and the engine that a transfer has another state or reason."""
+    changed(f"identity.{transfer.owner_id}")
+    for key in Update.objects.filter(pk=transfer.update_id or 0).values_list("deployment", flat=True):
+        wake(ADVANCE, key, queue="orchestrator")

@@ -1,0 +1,206 @@
+"""Behaviors of volumes: list them with their sizes, delete one that is not in use, and say whose one is."""
+
+from __future__ import annotations
+
+from django.db.models import Q
+
+from capabilities.people.naming import called
+from capabilities.people.services import identity_named
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import sees_all
+from deployments.outside import Command
+from deployments.rules.browsing import path_checked
+from deployments.rules.sharing import Level
+from deployments.rules.users import Users
+from deployments.storage.volume import removal
+from deployments.storage.volume.messages import (
+    Declared,
+    VolumeAssignRequest,
+    VolumeDeleteRequest,
+    VolumeDeleteResponse,
+    VolumeFilesRequest,
+    VolumeFilesResponse,
+    VolumeInfoRequest,
+    VolumeInfoResponse,
+    VolumeItem,
+    VolumeListRequest,
+    VolumeListResponse,
+    VolumeMount,
+)
+from deployments.storage.volume.remote import services as elsewhere
+from deployments.storage.volume.selectors import (
+    FILES,
+    demand_on_volume,
+    disk_quota,
+    mounts_of,
+    users_seen,
+    volumes_visible_to,
+)
+from deployments.storage.volume.tickets import files_ticket
+from node.actors.registry import Call, behavior
+from node.machine.rules.instances import public_id
+from node.models import Node, Volume
+from node.selectors import node_named
+
+SHOWN = 10
+
+
+@behavior("/dms/node/volume/list", request=VolumeListRequest, response=VolumeListResponse)
+def volume_list(call: Call, request: VolumeListRequest) -> VolumeListResponse:
+    """List the volumes of the caller and their teams, with their sizes. Administrators see those of all people."""
+    rows = volumes_visible_to(call.invoker)
+    if request.node:
+        rows = rows.filter(node=_node(request.node))
+    sizes = list(rows.values_list("used_bytes", flat=True))
+    page = list(rows.order_by("-used_bytes", "name", "pk")[request.offset : request.offset + request.limit])
+    users = users_seen(page, call.invoker)
+    items = [_item(row, users[row.pk]) for row in page]
+    return VolumeListResponse(volumes=items, total=len(sizes), used_bytes=sum(sizes))
+
+
+@behavior("/dms/node/volume/info", request=VolumeInfoRequest, response=VolumeInfoResponse)
+def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
+    """Show a volume: its size, its last use, its owner's quota, and the allocations that mount it."""
+    row = volume_meant(call, request)
+    users = users_seen([row], call.invoker)[row.pk]
+    used, limit = disk_quota(row.owner)
+    return VolumeInfoResponse(
+        **_item(row, users).model_dump(),
+        mounts=[
+            VolumeMount(
+                allocation=public_id(mount.allocation_id),
+                deployment=mount.deployment_name,
+                waits=mount.waits,
+                destination=mount.destination,
+                read_only=mount.read_only,
+                written_bytes=mount.written_bytes,
+                limit_bytes=mount.limit_bytes,
+            )
+            for mount in mounts_of(row, users.allocations)
+        ],
+        quota_used_bytes=used,
+        quota_bytes=limit,
+    )
+
+
+@behavior(
+    "/dms/node/volume/delete",
+    request=VolumeDeleteRequest,
+    response=VolumeDeleteResponse,
+    changes=True,
+    audit="delete the volume {Name:volume}",
+    share=Level.MANAGE,
+)
+def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
+    """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
+    row = volume_meant(call, request)
+    demand_on_volume(call.invoker, row, call.path)
+    removal.volume_delete(row, call.invoker)
+    return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
+
+
+@behavior(
+    FILES,
+    request=VolumeFilesRequest,
+    response=VolumeFilesResponse,
+    changes=True,
+    audit="work on the files of the volume {Name:volume}",
+    share=Level.USE,
+)
+def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse:
+    """Work on the files of a volume. The response contains a ticket for a WebSocket that carries them."""
+    row = volume_meant(call, request)
+    demand_on_volume(call.invoker, row, call.path)
+    if call.source == "peer":
+        raise Refusal("files_need_login", "files need a login or an API token of this site", status=409)
+    command = Command(files=request.files, argv=(path_checked(request.path),))
+    return files_ticket(call, row, command, "/ws/exec/")
+
+
+@behavior(
+    "/dms/node/volume/assign",
+    request=VolumeAssignRequest,
+    response=VolumeItem,
+    changes=True,
+    audit="give the volume {Name:volume} to {To}",
+)
+def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
+    """Say whose volume on another site one is that several people used, or whose owner is unknown.
+
+    With `Node`, this also names a volume that this site does not list, because its provider runs an earlier release.
+    """
+    if not sees_all(call.invoker):
+        detail = "only an administrator or an operator says whose a volume is"
+        raise Refusal("not_authorized", detail, status=403, capability=call.path)
+    owner = identity_named(request.to, f"{DMS} user list shows the people of this site")
+    rows = volumes_visible_to(call.invoker).exclude(node__site="").filter(name=request.name)
+    rows = rows.filter(pk=request.id) if request.id else rows.filter(stored_as=request.name)
+    node = _node(request.node) if request.node else None
+    places = {(row.node, row.stored_as) for row in (rows.filter(node=node) if node else rows)}
+    if not places and node is not None and node.site and not request.id:
+        places = {(node, request.name)}
+    if len(places) != 1:
+        raise Refusal(
+            "ambiguous" if places else "not_found",
+            f"{len(places) or 'no'} nodes of other sites have a volume {request.name} that is not one person's",
+            status=409 if places else 404,
+            hint=f"name its node or its id: {DMS} volume assign NAME --to PERSON --node NODE",
+        )
+    row = elsewhere.volume_assign(*places.pop(), owner, request.new_name or request.name)
+    return _item(row, users_seen([row], call.invoker)[row.pk])
+
+
+def _node(text: str) -> Node:
+    """Return the node with this name or id, which may be one of another site."""
+    return Node.known.exclude(site="").filter(Q(name=text) | Q(peer_id=text)).first() or node_named(text)
+
+
+def volume_meant(call: Call, request: VolumeInfoRequest) -> Volume:
+    """Return the one volume that a request names. Raise Refusal if the caller sees none, or several."""
+    key = f"{request.owner}/{request.name}" if request.owner else request.name
+    rows = volumes_visible_to(call.invoker)
+    if request.node:
+        rows = rows.filter(node=_node(request.node))
+    if request.id:
+        rows = rows.filter(pk=request.id)
+    found = list(called(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
+    if not found:
+        refusal = not_found("volume", request.name)
+        refusal.hint = f"{DMS} volume list shows the volumes that you may see"
+        raise refusal
+    if len(found) > 1:
+        places = ", ".join(
+            f"{row.owner or 'nobody'} on {row.node.name} (id {row.pk})" for row in found[:SHOWN]
+        )
+        raise Refusal(
+            "ambiguous",
+            f"several volumes are called {request.name}: those of {places}",
+            status=409,
+            hint=f"choose one by its node, its owner or its id, as in {DMS} volume show NAME --id {found[0].pk}",
+        )
+    return found[0]
+
+
+def _item(row: Volume, users: Users) -> VolumeItem:
+    declared = Declared(deployment=row.deployment_name, allocation=row.allocation_name, path=row.destination)
+    return VolumeItem(
+        id=row.pk,
+        name=row.name,
+        node=row.node.name,
+        site=row.node.site,
+        unnamed=declared if row.deployment_name else None,
+        missing=row.missing_at is not None,
+        disputed=row.disputed,
+        half_made=row.incoming_at is not None,
+        owner=row.owner.did if row.owner else "",
+        owner_name=str(row.owner) if row.owner else "",
+        team=row.team or "",
+        used_bytes=row.used_bytes,
+        measured_at=row.measured_at.isoformat() if row.measured_at else None,
+        mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,
+        created_at=row.created_at.isoformat(),
+        mounted_by=[public_id(key) for key in users.allocations],
+        later=users.later,
+        others=users.others,
+    )

@@ -1,0 +1,108 @@
+"""The volumes that a provider has for a site, and the names under which an orchestrator asks for them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from pathlib import PurePosixPath
+
+from django.db.models import QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.selectors import site_context, site_identity
+from capabilities.services import authorize
+from deployments.models import Deployment
+from deployments.spec.ensemble.model import Ensemble, VolumeSpec
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.storage.volume.remote.messages import FILES
+from node.models import Node, Peer, Volume
+from node.volume.people import PEOPLE_SINCE, folder_name, name_parts, name_with_key, person_key
+
+# The code with which a provider refuses a commit that counts on a volume which it does not have.
+MISSING = "volume_missing"
+
+
+def stored_for(site: Identity) -> QuerySet[Volume]:
+    """Return the volumes that this site's nodes have for another site, without uploaded files and caches."""
+    rows = Volume.objects.filter(owner=site, node__site="", delete_wanted=False)
+    return rows.exclude(name__in=(FILES_VOLUME, CACHES_VOLUME)).select_related("node")
+
+
+def stored_refused(site: Identity, volume_id: int) -> Refusal | None:
+    """Return why a site may not work on the files of a volume, or None."""
+    if not (decision := authorize(site, FILES)).allowed:
+        detail = f"{site} may not invoke {FILES}: {decision.why}"
+        return Refusal("not_authorized", detail, status=403, capability=FILES)
+    return None if stored_for(site).filter(pk=volume_id).exists() else not_found("volume", str(volume_id))
+
+
+def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> None:
+    """Raise Refusal unless the nodes with these peer ids have the files of the site's volumes with these names."""
+    for peer_id, names in expected.items():
+        there = stored_for(site).filter(node__peer_id=peer_id, missing_at=None)
+        if gone := set(names) - set(there.values_list("name", flat=True)):
+            name = name_parts(min(gone))[0]
+            raise Refusal(
+                MISSING,
+                f"the files of the volume {name} are gone there; have them restored, "
+                f"or begin with an empty one: {DMS} volume delete {name}",
+                status=409,
+            )
+
+
+def only_listed(node: Node) -> str:
+    """Return why the site of a node can neither show nor delete volumes; empty if it can, or is no partner any more."""
+    peer = Peer.objects.filter(did=node.site).first() if node.site else None
+    if peer is None or peer.reaches(PEOPLE_SINCE) or peer.did in site_context().ended:
+        return ""
+    runs = f"release {peer.version}" if peer.version else "an earlier release"
+    return f"{peer} runs {runs}, which can neither show nor delete volumes: {PEOPLE_SINCE} can"
+
+
+def as_stored(
+    deployment: Deployment, part: Ensemble, nodes: Mapping[str, Node]
+) -> tuple[Ensemble, dict[str, list[str]]]:
+    """Return a part of a deployment with the names that the owner's volumes have at its provider.
+
+    `nodes` has the node of each ensemble node. Also return, by peer id, the names of the volumes that exist there.
+    """
+    owner = deployment.owner
+    rows = Volume.objects.filter(owner=owner, node__in=nodes.values(), delete_wanted=False)
+    known = {(row.node_id, row.name): row.stored_as for row in rows}
+    expected: dict[str, list[str]] = {}
+
+    def stored(volume: VolumeSpec, node: Node) -> VolumeSpec:
+        name = name_of(volume)
+        if not name:
+            return volume
+        if there := known.get((node.pk, name)):
+            expected.setdefault(node.peer_id, []).append(there)
+        return replace(
+            volume, src=there or name_with_key(name, person_key(owner.did, node.site)), formerly=()
+        )
+
+    allocations = dict(part.allocations)
+    for node_name, node in nodes.items():
+        for item in part.nodes[node_name].allocations:
+            volumes = tuple(stored(volume, node) for volume in allocations[item].volumes)
+            allocations[item] = replace(allocations[item], volumes=volumes)
+            for row in rows:
+                if (row.node_id, row.deployment_name, row.allocation_name) == (
+                    node.pk,
+                    deployment.name,
+                    item,
+                ):
+                    expected.setdefault(node.peer_id, []).append(row.stored_as)
+    return replace(part, allocations=allocations), expected
+
+
+def name_of(volume: VolumeSpec) -> str:
+    """Return the name of a volume, empty for a folder of the machine.
+
+    A provider takes a path into this site's folder as a name. That must not lead to the volume of another person.
+    """
+    path = PurePosixPath(volume.src)
+    named = "/" not in volume.src or path.parent.name == folder_name(site_identity().did)
+    return path.name if volume.type == "local" and named else ""

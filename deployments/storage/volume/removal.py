@@ -1,0 +1,70 @@
+"""The deletion of a volume, on a node of this site or of another one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.rules.states import TRANSFER_OPEN
+from deployments.rules.users import Users
+from deployments.storage.volume.remote.selectors import only_listed
+from deployments.storage.volume.selectors import users_seen
+from node.machine.signals import freed
+from node.models import Volume
+from node.selectors import host_node
+from node.volume.people import COMPARE
+from node.volume.services import volume_delete_ask, volume_gone
+from node.wake import NETWORK, node_queue, wake
+
+TAKE_AWAY: Final = "workers.tasks.execute.disks"
+SHOWN: Final = 10
+
+
+def volume_delete(row: Volume, asker: Identity | None = None) -> None:
+    """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
+
+    A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
+    The refusal names only allocations that `asker` may see.
+    """
+    node = row.node
+    if why := only_listed(node):
+        hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
+        raise Refusal("older_release", why, status=409, hint=hint)
+    if copying := (row.transfers.all() | row.copied_by.all()).filter(state__in=TRANSFER_OPEN).first():
+        text = f"volume {row.name} is being copied to {copying.target.name}"
+        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
+    if row.missing_at and not node.site:
+        volume_gone(row)
+        return
+    # Each person who used a disputed volume has a row of it.
+    rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
+    found = [] if row.missing_at or row.incoming_at else list(users_seen(rows, asker).values())
+    users = Users(
+        [key for one in found for key in one.allocations],
+        later=[words for one in found for words in one.later],
+        others=sum(one.others for one in found),
+    )
+    if users or not all(map(volume_delete_ask, rows)):
+        only_later = users.later and not users.allocations
+        named = users.named(SHOWN) or "an allocation that has just begun"
+        raise Refusal(
+            "volume_mounted",
+            f"volume {row.name} {'will be' if only_later else 'is'} mounted by {named}",
+            status=409,
+            hint="first change or delete that"
+            if only_later
+            else "first shut down the deployment that mounts it, or that waits to",
+            reasons=tuple(
+                Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
+                for name in users.allocations[:SHOWN]
+            ),
+        )
+    if node.site:
+        wake(COMPARE, node.site, queue=NETWORK)
+        freed.send(sender=None, node_id=host_node().pk)
+    elif node.left_at is None:
+        wake(TAKE_AWAY, queue=node_queue(row.node_id))
+    else:
+        volume_gone(row)  # its files are on a machine that has left the site

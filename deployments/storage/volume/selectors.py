@@ -1,0 +1,247 @@
+"""Volumes that a person may see, and the deployments that mount them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from django.db.models import CharField, F, OuterRef, Q, QuerySet, Subquery, Value
+from django.db.models.functions import Concat
+
+from capabilities.models import Identity
+from capabilities.people.services import team_ids
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import authorize, bound_to, sees_all
+from deployments.models import Allocation
+from deployments.placement.quota.services import limits_of, used_by
+from deployments.rules import states
+from deployments.rules.limits import ceiling
+from deployments.rules.users import Users
+from deployments.selectors import team_share_lacks, visible_to
+from deployments.spec.ensemble.document import volumes_of
+from deployments.spec.ensemble.model import AllocationSpec, VolumeSpec
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.waiting import Planned, Unplaced, planned, unplaced
+from node.machine.rules.resources import Resources
+from node.models import Node, Volume
+from node.selectors import onboarded
+
+FILES = "/dms/node/volume/files"
+
+
+def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
+    """Return the volumes that this identity may see: its own and those of its teams, or all for an administrator.
+
+    The team of a volume is the one with which the deployment that mounted it last is shared now. Each row has its
+    name as `team`.
+    """
+    shared = Allocation.objects.filter(deployment__team__isnull=False, deployment__delete_wanted=False)
+    named = Concat("deployment__team__organisation__name", Value("/"), "deployment__team__name")
+    team = shared.filter(pk=OuterRef("last_allocation")).values_list(named)
+    rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
+    rows = rows.filter(delete_wanted=False).select_related("node", "owner")
+    if bound_to(identity):
+        return rows.none()
+    if sees_all(identity):
+        return rows
+    of_teams = shared.filter(deployment__team__in=team_ids(identity)).values("pk")
+    return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
+
+
+def _lacks(identity: Identity, volume: Volume, path: str) -> str:
+    """Return why the identity may not change the volume with the behavior `path`, empty when it may."""
+    if sees_all(identity):
+        return ""
+    if volume.disputed:
+        return "several people used it, and no administrator has said whose it is"
+    if volume.owner_id == identity.pk:
+        return ""
+    last = Allocation.objects.select_related("deployment").filter(pk=volume.last_allocation).first()
+    if last is None:
+        return f"it belongs to {volume.owner}"
+    # An unnamed volume is always writable, and only the node that has it lists it among the allocation's volumes.
+    items = _items_for(volume, last.declared)
+    if all(item.read_only for item in items) and (items or not volume.deployment_name):
+        return f"{last.deployment.name} mounts it read-only"
+    return team_share_lacks(identity, last.deployment, path)
+
+
+def demand_on_volume(identity: Identity, volume: Volume, path: str) -> None:
+    """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
+    if why := _lacks(identity, volume, path):
+        raise Refusal(
+            "not_authorized",
+            f"{identity} may not invoke {path} on the volume {volume.name}: {why}",
+            status=403,
+            hint=f"an administrator decides with {DMS} volume assign"
+            if volume.disputed
+            else f"ask {volume.owner} to share more, or an admin of the organisation for another role in the team",
+            capability=path,
+        )
+
+
+def volume_refused(identity: Identity, volume_id: int) -> Refusal | None:
+    """Return why the identity may not work on the files of a volume, or None."""
+    decision = authorize(identity, FILES)
+    if not decision.allowed:
+        detail = f"{identity} may not invoke {FILES}: {decision.why}"
+        return Refusal("not_authorized", detail, status=403, capability=FILES)
+    volume = volumes_visible_to(identity).filter(pk=volume_id).first()
+    if volume is None:
+        return not_found("volume", str(volume_id))
+    try:
+        demand_on_volume(identity, volume, FILES)
+    except Refusal as refusal:
+        return refusal
+    return None
+
+
+def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
+    """Return the ids of the unfinished allocations that mount each volume, and then of those that wait to."""
+    found: dict[int, list[str]] = {row.pk: [] for row in volumes}
+    places = {(row.node_id, row.owner_id, row.name): row.pk for row in volumes}
+    rows = Allocation.objects.filter(node__in={node for node, _, _ in places})
+    rows = rows.filter(owner__in={owner for _, owner, _ in places if owner})
+    rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
+    for key, node_id, owner_id, items in rows.values_list("pk", "node_id", "owner_id", "spec__volume"):
+        for name in {one.folder for one in volumes_of(items)}:
+            if place := places.get((node_id, owner_id, name)):
+                found[place].append(key)
+    # Only another site knows what its images declare, and tells which allocation had an unnamed volume last.
+    told = {row.pk: row.last_allocation for row in volumes if row.deployment_name and row.stored_as}
+    unfinished = set(rows.filter(pk__in=told.values()).values_list("pk", flat=True))
+    for place, key in told.items():
+        found[place] += [key] if key in unfinished else []
+    for row in volumes:
+        if row.name == FILES_VOLUME:
+            found[row.pk] = bundles_used_by(row.owner_id)
+    waiting = list(unplaced({row.owner_id for row in volumes if row.owner_id}))
+    for row in volumes:
+        found[row.pk] += [one.key for one in waiting if _waits_for(one, row)]
+    return found
+
+
+def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int, Users]:
+    """Return what mounts each volume, now or later, as far as `identity` may see it. Without one, all are counted."""
+    found, later = mounted_by(volumes), planned_for(volumes)
+    wanted = {_deployment_of(key) for keys in found.values() for key in keys}
+    seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
+    whole = identity is not None and any(later.values()) and sees_all(identity)
+    users = {}
+    for pk, keys in found.items():
+        shown = [key for key in keys if _deployment_of(key) in seen]
+        names = {key: seen[_deployment_of(key)] for key in shown}
+        coming = [one for one in later[pk] if one.by.pk not in map(_deployment_of, keys)]
+        known = [str(one) for one in coming if whole or (identity and one.by.owner_id == identity.pk)]
+        hidden = len(keys) - len(shown) + len(coming) - len(known)
+        users[pk] = Users(allocations=shown, later=known, others=hidden, deployments=names)
+    return users
+
+
+def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
+    """Return the work that will mount each volume later. Of several with one name, it takes the one used last."""
+    named: dict[tuple[int, str], dict[str, Planned]] = {}
+    for one in planned({row.owner_id for row in volumes if row.owner_id}):
+        for spec in one.ensemble.allocations.values():
+            uploads = [FILES_VOLUME] if spec.workload.bundles else []
+            for name in (*(item.src for item in spec.volumes), *uploads):
+                named.setdefault((one.by.owner_id, name), {})[one.by.pk] = one
+    found: dict[int, list[Planned]] = {row.pk: [] for row in volumes}
+    if named:
+        rows = Volume.objects.filter(owner__in={key[0] for key in named}, name__in={key[1] for key in named})
+        rows = rows.filter(delete_wanted=False, incoming_at=None).order_by(
+            F("mounted_at").asc(nulls_first=True)
+        )
+        last = {(owner, name): pk for owner, name, pk in rows.values_list("owner", "name", "pk")}
+        found |= {pk: list(named[key].values()) for key, pk in last.items() if key in named and pk in found}
+        # Nobody knows on which node the uploads will be needed.
+        found |= {
+            row.pk: list(named.get((row.owner_id or 0, row.name), {}).values())
+            for row in volumes
+            if row.name == FILES_VOLUME
+        }
+    return found
+
+
+def _deployment_of(allocation_id: str) -> str:
+    return allocation_id.partition("_")[0]
+
+
+def _waits_for(one: Unplaced, volume: Volume) -> bool:
+    if one.owner_id != volume.owner_id:
+        return False
+    if volume.name == FILES_VOLUME:
+        return bool(one.spec.workload.bundles)
+    declares = one.deployment_name == volume.deployment_name and one.key.endswith(
+        f".{volume.allocation_name}"
+    )
+    return one.may_come_to(volume.node) and (declares or bool(_items_for(volume, one.spec)))
+
+
+def _items_for(volume: Volume, spec: AllocationSpec) -> list[VolumeSpec]:
+    return [item for item in spec.volumes if item.folder == volume.name]
+
+
+def bundles_used_by(owner_id: int | None) -> list[str]:
+    """Return the ids of the owner's unfinished allocations that have uploaded files."""
+    rows = Allocation.objects.filter(owner=owner_id).exclude(status__in=states.ALLOCATION_TERMINAL)
+    found = rows.order_by("pk").values_list("pk", "spec__execution__params")
+    return [key for key, params in found if Workload.of(params).bundles]
+
+
+@dataclass(frozen=True, slots=True)
+class Mounted:
+    """A volume as an unfinished allocation mounts it: where, and what the allocation has written to its volumes."""
+
+    allocation_id: str
+    deployment_id: str
+    deployment_name: str
+    waits: bool
+    destination: str
+    read_only: bool
+    written_bytes: int
+    limit_bytes: int
+
+
+def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
+    """Return how the allocations with these ids mount a volume, or will if they wait for a place."""
+    # An allocation that waits for a new place has the id of its ended instance.
+    rows = (
+        Allocation.objects.filter(pk__in=keys).exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
+    )
+    placed = rows.select_related("deployment").only("name", "spec", "deployment__name")
+    waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
+    users = [(row.pk, row.deployment_id, row.deployment.name, row.declared, False) for row in placed]
+    users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
+    declared = [VolumeSpec("local", volume.destination)] if volume.deployment_name else []
+    return [
+        Mounted(
+            key,
+            deployment_id,
+            deployment_name,
+            waits,
+            item.mount_destination or f"/{item.name}",
+            item.read_only,
+            max(0, volume.charges.get(key, 0)),
+            _disk_limit(spec, volume.node),
+        )
+        for key, deployment_id, deployment_name, spec, waits in users
+        for item in _items_for(volume, spec) or declared
+    ]
+
+
+def _disk_limit(spec: AllocationSpec, node: Node) -> int:
+    """Return how much an allocation may write; 0 if that is the whole offer of a node of another site."""
+    reserved = Resources(disk_bytes=spec.resources.disk_bytes)
+    disk = {"disk": spec.resources.details.get("disk", {})}
+    return ceiling(disk, reserved, onboarded(node) or reserved).disk_bytes
+
+
+def disk_quota(owner: Identity | None) -> tuple[int, int | None]:
+    """Return how many bytes of disk the owner's deployments and volumes use, and the owner's limit if there is one."""
+    if owner is None:
+        return 0, None
+    limit = limits_of(owner)[0].disk_bytes
+    return used_by([owner])[owner.pk].disk_bytes, None if limit is None or limit < 0 else limit

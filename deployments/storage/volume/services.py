@@ -1,0 +1,165 @@
+"""Chooses the volumes of an ensemble: existing ones that hold its data, or new ones.
+
+Compose files name folders, and different releases derive different volume names from them. `formerly` lists the other
+names under which the data of a volume may exist. If an earlier deployment of the same services mounted a volume at the
+same place, the new one uses that volume again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+
+from django.db.models import QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.version.selectors import ensemble_in, versions_in_use
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.spec.ensemble.document import volumes_of
+from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
+
+# The number of earlier allocations of the same name that are compared.
+LOOKED_AT = 50
+
+
+def volumes_adopted(owner: Identity, ensemble: Ensemble) -> Ensemble:
+    """Return the ensemble with the names of the existing volumes that hold the data of its services."""
+    mounted = [(spec, volume) for spec in ensemble.allocations.values() for volume in spec.volumes]
+    asked = {(volume.src, volume.formerly) for _, volume in mounted if volume.formerly}
+    if not asked:
+        return ensemble
+    found: dict[tuple[str, tuple[str, ...]], str] = {}
+    for spec, volume in mounted:
+        key = (volume.src, volume.formerly)
+        if key in asked - found.keys() and (name := _name_before(owner, spec, ensemble, volume)):
+            found[key] = name
+    used = {*found.values(), *(volume.src for _, volume in mounted if not volume.formerly)}
+    for src, formerly in sorted(asked - found.keys()):
+        # A new volume must not get the data of another volume of this ensemble.
+        found[src, formerly] = next((name for name in (src, *formerly) if name not in used), src)
+
+    def called(volume: VolumeSpec) -> VolumeSpec:
+        name = found.get((volume.src, volume.formerly), volume.src)
+        others = {volume.src, *volume.formerly} - {name}
+        return volume if name == volume.src else replace(volume, src=name, formerly=tuple(sorted(others)))
+
+    return replace(
+        ensemble,
+        allocations={
+            name: replace(spec, volumes=tuple(map(called, spec.volumes)))
+            for name, spec in ensemble.allocations.items()
+        },
+    )
+
+
+def _name_before(owner: Identity, spec: AllocationSpec, ensemble: Ensemble, volume: VolumeSpec) -> str:
+    """Return the name of the volume that the same service last mounted at the same place, or an empty text."""
+    names = {volume.src, *volume.formerly}
+    claimed = set()
+    for mounted, services in _earlier(owner, spec.name):
+        for item in mounted:
+            src = item.src
+            known = {src, *item.formerly}
+            if src not in names:
+                continue
+            if len(known) > 1 and known != names:
+                claimed.add(src)  # another project with a service of the same name uses it
+            elif (
+                src not in claimed
+                and item.mount_destination == volume.mount_destination
+                and _alike(services, ensemble)
+            ):
+                return src
+    return ""
+
+
+def _earlier(owner: Identity, name: str) -> Iterator[tuple[tuple[VolumeSpec, ...], dict[str, str]]]:
+    """Yield the volumes of earlier allocations of this name, the newest first, with the images of their ensembles."""
+    rows = Allocation.objects.filter(owner=owner, name=name, deployment__site="").order_by("-created_at")
+    for items, version in rows.values_list("spec__volume", "version_id")[:LOOKED_AT]:
+        yield volumes_of(items), _images(ensemble_in(version))
+
+
+def _images(ensemble: Ensemble) -> dict[str, str]:
+    """Return the image of each allocation, without its registry, tag and digest."""
+    images = {name: spec.workload.image for name, spec in ensemble.allocations.items()}
+    return {
+        name: image.partition("@")[0].rpartition("/")[2].partition(":")[0] for name, image in images.items()
+    }
+
+
+def _alike(services: Mapping[str, str], ensemble: Ensemble) -> bool:
+    """Return whether two ensembles come from one compose file, to which services may have been added or removed."""
+    now = _images(ensemble)
+    return services.items() <= now.items() or now.items() <= services.items()
+
+
+def unfinished_called(owner: Identity, name: str) -> QuerySet[Deployment]:
+    """Return the owner's deployments of this name that neither have ended nor are being stopped, the newest first."""
+    rows = Deployment.objects.filter(owner=owner, name=name, site="", desired=states.Desired.RUN)
+    return rows.filter(status__in=states.UNFINISHED).order_by("-created_at")
+
+
+def refuse_second_writer(
+    owner: Identity, name: str, ensemble: Ensemble, *, but: Collection[str] = ()
+) -> None:
+    """Raise Refusal if a deployment of the same name, `but` these, runs a service that writes to the same volume.
+
+    Two databases on one volume destroy each other's data, and PostgreSQL in containers does not notice the other one.
+    """
+    wanted = _written(ensemble)
+    if not wanted:
+        return
+    for key, version in versions_in_use(unfinished_called(owner, name).exclude(pk__in=but)).values_list(
+        "deployment", "pk"
+    ):
+        before = ensemble_in(version)
+        for service, volume in sorted(wanted & _written(before)):
+            places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}
+            if len(places - {""}) < 2:  # on two nodes, these are two volumes
+                raise Refusal(
+                    "volume_in_use",
+                    f"{name} ({key[:8]}) has not ended, and its {service} writes to the same volume {volume}",
+                    status=409,
+                    hint=f"{DMS} apply changes it, and {DMS} deploy --replace ends it first; the volume stays",
+                )
+
+
+def writer_ending(allocation: Allocation) -> str:
+    """Return which allocation of a deployment that is being stopped still writes to a volume of this one, or ""."""
+    wanted = _writable(allocation.declared)
+    if not wanted:
+        return ""
+    rows = Allocation.objects.filter(
+        owner=allocation.owner_id, node=allocation.node_id, status=Allocation.Status.RUNNING
+    )
+    ending = rows.filter(deployment__desired=states.Desired.STOP).exclude(deployment=allocation.deployment_id)
+    for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
+        if shared := wanted & _writable(row.declared):
+            # Those with whom this deployment is shared read the text, and may not see the owner's others.
+            same = row.deployment.name == allocation.deployment.name
+            other = f"{row} of {row.deployment.name}" if same else "another deployment"
+            return f"{other} ({row.deployment_id[:8]}) ends, and leaves {min(shared)}"
+    return ""
+
+
+def _writable(spec: AllocationSpec) -> set[str]:
+    return {one.src for one in spec.volumes if one.src and not one.read_only}
+
+
+def _written(ensemble: Ensemble) -> set[tuple[str, str]]:
+    """Return the services of the ensemble, each with a volume that it may write to."""
+    return {
+        (spec.name, volume.src)
+        for spec in ensemble.allocations.values()
+        for volume in spec.volumes
+        if spec.type == AllocationType.SERVICE and is_named(volume) and not volume.read_only
+    }
+
+
+def is_named(volume: VolumeSpec) -> bool:
+    """Say whether a volume is one of the owner's own, not a folder of the machine."""
+    return volume.type == "local" and "/" not in volume.src

@@ -1,0 +1,195 @@
+"""Unnamed volumes: those that an image or a file declares by their path alone.
+
+Such a volume belongs to an allocation's name in the deployments of one owner and name, so a new version finds it again.
+Deployments of one name that run at the same time get one each. It goes with the last deployment of that name.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import count
+
+from django.db import transaction
+from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.utils import timezone
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.services.timeline import record
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.model import VolumeSpec
+from deployments.storage.volume.removal import volume_delete
+from deployments.storage.volume.told import Told
+from node.models import Node, Volume
+from node.volume.people import name_parts, name_with_key
+
+_UNFIT = re.compile(r"[^A-Za-z0-9]+")
+WORD_MAX = 30
+
+
+class VolumeBusy(Exception):
+    """An allocation that is being stopped still has the volume, or it is a half-made copy. The text says which."""
+
+
+def name_for(deployment: str, allocation: str, path: str, number: int = 1) -> str:
+    """Return the name of an unnamed volume. People recognise its words, and its digest keeps it apart from others."""
+    words = (
+        _UNFIT.sub("-", text)[:WORD_MAX].strip("-")
+        for text in (deployment, allocation, path.rpartition("/")[2])
+    )
+    digest = hashlib.sha256(json.dumps([deployment, allocation, path, number]).encode()).hexdigest()[:8]
+    return "_".join([*filter(None, words), digest])
+
+
+def unnamed_take(
+    allocation: Allocation, paths: Sequence[str], make: Callable[[str], str], *, inherit: bool = True
+) -> dict[str, str]:
+    """Return the name of the allocation's volume for each path, and store in its `spec` that it mounts them.
+
+    `make` creates the folder of a name if need be, and returns the name of the owner's folder. Without `inherit`, the
+    allocation brings its files from the engine, and takes no volume that another deployment has left. Raise VolumeBusy
+    if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
+    """
+    if inherit and (other := _ending(allocation)):
+        raise VolumeBusy(f"{other} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")
+    with transaction.atomic():
+        Deployment.objects.select_for_update(no_key=True).filter(pk=allocation.deployment_id).exists()
+        # Deployments of one name choose in turn.
+        Node.objects.select_for_update(no_key=True).filter(pk=allocation.node_id).exists()
+        names = {path: _take(allocation, path, make, inherit=inherit) for path in paths}
+        spec = allocation.declared
+        named = [item for item in spec.volumes if not item.unnamed]
+        items = [VolumeSpec("local", path, src=name, unnamed=True) for path, name in names.items()]
+        allocation.spec = allocation_document(replace(spec, volumes=(*named, *items)))
+        Allocation.objects.filter(pk=allocation.pk).update(spec=allocation.spec)
+    return names
+
+
+def _ending(allocation: Allocation) -> Allocation | None:
+    """Return the same allocation of an earlier version that is still being stopped. Its volumes come next."""
+    rows = Allocation.objects.filter(
+        owner=allocation.owner_id,
+        node=allocation.node_id,
+        name=allocation.name,
+        deployment__name=allocation.deployment.name,
+        deployment__person=allocation.deployment.person,
+        deployment__desired=states.Desired.STOP,
+    ).exclude(execution_id="")
+    others = rows.exclude(status__in=states.ALLOCATION_TERMINAL).exclude(deployment=allocation.deployment_id)
+    return others.select_related("deployment").first()
+
+
+def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inherit: bool) -> str:
+    deployment = allocation.deployment
+    place = {"deployment_name": deployment.name, "allocation_name": allocation.name, "destination": path}
+    owned = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id)
+    alike = owned.filter(delete_wanted=False, **place).order_by("-mounted_at", "pk")
+    rows = [row for row in alike if name_parts(row.name)[1] == deployment.person]
+    if own := next((row for row in rows if row.deployment_key == deployment.pk), None):
+        return own.name
+    holders = Deployment.objects.filter(
+        pk__in=[row.deployment_key for row in rows], desired=states.Desired.RUN
+    )
+    running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
+    # A replaced deployment that starts again has new instances, which must not begin with empty volumes.
+    instances = deployment.instances.filter(name=allocation.name)
+    had = {item.src for one in instances for item in one.declared.volumes if item.unnamed}
+    found = next((row for row in rows if row.name in had), None)
+    if found is not None and found.deployment_key in running:
+        raise Refusal(
+            "volume_in_use",
+            f"{deployment.name} ({found.deployment_key[:8]}) has not ended, and has its volume {found.name} now",
+            status=409,
+            hint=f"{DMS} stop {found.deployment_key[:8]} ends it; the volume stays",
+        )
+    # A site of an earlier release does not say which of its people a job belongs to.
+    if found is None and inherit and (deployment.person or not deployment.site):
+        found = next((row for row in rows if row.deployment_key not in running), None)
+    taken = {row.name for row in rows}
+    names = (
+        name_with_key(name_for(deployment.name, allocation.name, path, number), deployment.person)
+        for number in count(1)
+    )
+    name = found.name if found else next(name for name in names if name not in taken)
+    values = {"owner": allocation.owner, "deployment_key": deployment.pk, "mounted_at": timezone.now()}
+    Volume.objects.update_or_create(
+        node=allocation.node, folder=make(name), name=name, defaults=place | values
+    )
+    told = Told(name_parts(name)[0], exists=found is not None)
+    if found:
+        beside = ""
+    elif not inherit:
+        beside = ", and gets the files of the container engine's own volume"
+    else:
+        beside = ", because another deployment of this name has its own" if rows else ""
+    record(
+        deployment,
+        EventKind.NOTICE,
+        f"{path} of {allocation}: {told.sentence}{beside}",
+        allocation=allocation,
+    )
+    return name
+
+
+def note_unused(allocation: Allocation) -> None:
+    """Say on the timeline which unnamed volumes of an earlier version a started allocation does not mount.
+
+    Its image declares another path now, a named volume has taken the place, or the service has another name.
+    """
+    deployment = allocation.deployment
+    siblings = Allocation.objects.filter(deployment=deployment).values("name")
+    # A job has only a part of the ensemble, so it cannot tell that a service is gone.
+    gone = Q() if deployment.site else ~Q(allocation_name__in=siblings)
+    running = Deployment.objects.filter(status__in=states.UNFINISHED, desired=states.Desired.RUN)
+    rows = Volume.objects.filter(
+        Q(allocation_name=allocation.name) | gone,
+        node=allocation.node_id,
+        owner=allocation.owner_id,
+        deployment_name=deployment.name,
+        delete_wanted=False,
+    ).exclude(deployment_key__in=running.values("pk"))
+    mounted = {item.mount_destination for item in allocation.declared.volumes if item.unnamed}
+    for row in rows:
+        name, person = name_parts(row.name)
+        # Deployments that ran side by side have left several volumes for one path.
+        spare = row.allocation_name == allocation.name and row.destination in mounted
+        text = (
+            f"this version does not mount the volume {name}, which was {row.destination} of {row.allocation_name}; "
+            f"its files stay until the last deployment called {deployment.name} is deleted"
+        )
+        if person == deployment.person and not spare and not deployment.events.filter(text=text).exists():
+            record(deployment, EventKind.NOTICE, text)
+
+
+def going_with(deployments: QuerySet[Deployment]) -> list[str]:
+    """Return the names of the unnamed volumes that the deletion of these deployments would take along."""
+    alike = {"owner": OuterRef("owner"), "name": OuterRef("deployment_name")}
+    left = Deployment.objects.filter(delete_wanted=False, **alike).exclude(pk__in=deployments.values("pk"))
+    going = Deployment.objects.filter(pk__in=deployments.values("pk"), person="", **alike)
+    rows = Volume.objects.filter(~Q(deployment_name=""), Exists(going), ~Exists(left), delete_wanted=False)
+    return list(rows.order_by("name").values_list("name", flat=True))
+
+
+def _abandoned() -> QuerySet[Volume]:
+    """Return the unnamed volumes whose owner has no deployment of their name any more."""
+    left = Deployment.objects.filter(
+        owner=OuterRef("owner"), name=OuterRef("deployment_name"), delete_wanted=False
+    )
+    return Volume.objects.filter(~Q(deployment_name=""), ~Exists(left), delete_wanted=False)
+
+
+def unnamed_drop() -> None:
+    """Delete the unnamed volumes whose last deployment is deleted, unless something mounts them by their name."""
+    # The site of a person with a key says when theirs go: it may still have a deployment whose job is deleted here.
+    for row in _abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
+        if not name_parts(row.name)[1]:
+            with suppress(Refusal):
+                volume_delete(row)

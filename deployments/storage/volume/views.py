@@ -1,0 +1,128 @@
+"""Pages of volumes: the list, one volume with what mounts it, its deletion, and whose it is."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.views.decorators.http import require_POST, require_safe
+
+from capabilities.caller import identity_of
+from capabilities.models import Identity
+from capabilities.services import sees_all
+from deployments.storage.volume.remote.selectors import only_listed
+from deployments.storage.volume.selectors import (
+    disk_quota,
+    mounts_of,
+    users_seen,
+    volume_refused,
+    volumes_visible_to,
+)
+from node.actors import invocation
+from node.backup.selectors import decides_on
+from node.models import Volume
+from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
+
+LIST = "/dms/node/volume/list"
+INFO = "/dms/node/volume/info"
+DELETE = "/dms/node/volume/delete"
+ASSIGN = "/dms/node/volume/assign"
+SORTS = {
+    "name": "name",
+    "owner": "owner__name",
+    "node": "node__name",
+    "size": "used_bytes",
+    "used": "mounted_at",
+}
+COLUMNS = (
+    ("name", "Volume"),
+    ("owner", "Owner"),
+    ("node", "Machine"),
+    ("size", "Size"),
+    ("used", "Last use"),
+)
+
+
+@require_safe
+@login_required
+def volume_list(request: HttpRequest) -> HttpResponse:
+    """Show the volumes that the person may see, with their owners' quotas."""
+    demand(request, LIST)
+    identity = identity_of(request)
+    listing = stored_page(
+        volumes_visible_to(identity),
+        request.GET.dict(),
+        fields=("name", "owner__name", "node__name"),
+        sorts=SORTS,
+        first="-size",
+    )
+    rows = list(listing.page.object_list)
+    users = users_seen(rows, identity)
+    quotas = {owner: disk_quota(owner) for owner in {row.owner for row in rows}}
+    context = {
+        "listing": listing,
+        "rows": [(row, users[row.pk], quotas[row.owner]) for row in rows],
+        "columns": COLUMNS,
+    }
+    return render(request, "deployments/volumes.html", context)
+
+
+@require_safe
+@login_required
+def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
+    """Show one volume."""
+    demand(request, INFO)
+    identity = identity_of(request)
+    volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
+    listed, decides = only_listed(volume.node), sees_all(identity) and invocation.may(identity, ASSIGN)
+    users = users_seen([volume], identity)[volume.pk]
+    context = {
+        "volume": volume,
+        "users": users,
+        "mounts": mounts_of(volume, users.allocations),
+        "quota": disk_quota(volume.owner),
+        "may_delete": invocation.may(identity, DELETE) and not listed and (decides or not volume.disputed),
+        "may_files": volume_refused(identity, volume.pk) is None
+        and not listed
+        and not (volume.missing_at or volume.incoming_at),
+        "only_listed": listed,
+        "own": decides_on(identity, volume),
+        "backup": volume.snapshots.first(),
+        "people": _people(volume) if decides and volume.node.site else (),
+    }
+    return render(request, "deployments/volume.html", context)
+
+
+@require_POST
+@login_required
+def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
+    """Delete a volume with its files."""
+    volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        invoke(request, DELETE, {"Name": volume.name, "ID": volume.pk})
+        messages.info(request, f"The volume {volume.name} is deleted. Its room will be free in a moment.")
+        return redirect("volumes")
+    return redirect("volume", pk=pk)
+
+
+@require_POST
+@login_required
+def volume_assign(request: HttpRequest, pk: int) -> HttpResponse:
+    """Say whose volume on another site this is."""
+    volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        asked = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
+        answer = invoke(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})
+        messages.info(request, f"The volume {answer['Name']} belongs to {answer['OwnerName']} now.")
+        pk = answer["ID"]
+    return redirect("volume", pk=pk)
+
+
+def _people(volume: Volume) -> list[Identity]:
+    """Return the people between whom an administrator chooses: those who used the volume, or all if nobody is known."""
+    if volume.disputed:
+        used = Identity.objects.filter(volumes__node=volume.node, volumes__stored_as=volume.stored_as)
+        return list(used.order_by("name"))
+    return [] if volume.owner else list(Identity.objects.filter(kind=Identity.Kind.USER).order_by("name"))

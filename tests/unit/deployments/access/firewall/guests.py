@@ -1,0 +1,63 @@
+"""Another site that asks this one for bids and commits work here."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.provider import job_allocate, job_commit
+from deployments.models import Bid, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.remote.messages import AllocateRequest, CommitRequest
+from deployments.remote.services.received_requests import request_answer
+from deployments.spec.ensemble.document import ensemble_document
+from node.models import Peer
+from tests.unit.deployments import world
+
+NUMBERS = count(1)
+
+
+def site(name: str, **values: Any) -> Identity:
+    """Return the identity of a known site."""
+    made = world.make_owner(name)
+    made.kind = Identity.Kind.PEER
+    made.save()
+    Peer.objects.create(did=made.did, name=name, via=Peer.Via.INVITED, **values)
+    return made
+
+
+def container(*ports: dict[str, Any], **root: Any) -> dict[str, Any]:
+    """Return an ensemble of one container with these public ports."""
+    execution = {"type": "docker", "image": "x:1"}
+    tree = world.ensemble(
+        {"web": world.allocation("service", executor="docker", execution=execution)}, **root
+    )
+    if ports:
+        tree["nodes"]["here"]["ports"] = [{"allocation": "web", **port} for port in ports]
+    return tree
+
+
+def bid(guest: Identity, tree: dict[str, Any]) -> Bid:
+    """Return this site's answer to a bid request."""
+    ensemble, _ = world.parse_or_refuse(tree)
+    request_answer(guest, Requested.of(ensemble).document(f"{next(NUMBERS):064x}", 1), timezone.now())
+    return Bid.objects.latest("pk")
+
+
+def commit(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
+    """Commit what was bid for, and start it with the variables that the guest's site tells."""
+    key, document = offer.request.ensemble_id, ensemble_document(world.parse_or_refuse(tree)[0])
+    asked = CommitRequest(
+        ensemble_id=key, epoch=1, nonce=1, nodes={"here": offer.node.peer_id}, ensemble=document
+    )
+    job_commit(guest, asked, timezone.now())
+    job_allocate(guest, AllocateRequest(ensemble_id=key, epoch=1, environment=environment), timezone.now())
+    return Deployment.objects.get(pk=key)
+
+
+def job(guest: Identity, tree: dict[str, Any], **environment: str) -> Deployment:
+    """Return the job of a guest's ensemble."""
+    return commit(guest, tree, bid(guest, tree), **environment)

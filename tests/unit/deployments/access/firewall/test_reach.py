@@ -1,0 +1,169 @@
+"""The reach that a node gives to each deployment."""
+
+from __future__ import annotations
+
+import sys
+from ipaddress import IPv4Address, IPv4Network
+
+import pytest
+from django.utils import timezone
+
+from deployments.access.firewall.rules import detoured
+from deployments.access.firewall.selectors import egress_of, running_on
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation
+from node.firewall import addresses
+from node.firewall.addresses import is_local, resolved
+from node.firewall.rules.egress import Egress, Opening, Proof, Reach
+from node.firewall.rules.openings import written
+from node.firewall.services import failure_accept, record, rule_change
+from node.models import Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.access.firewall.guests import container, job, site
+from workers.executors.base import ExecutorError
+from workers.runner.request import order_for
+
+
+def reach(deployment, node):
+    found = egress_of(deployment, node)
+    return [found.reach.value, *map(written, found.openings)]
+
+
+def own(node, tree):
+    deployment = world.submit(node, world.make_owner(), tree)
+    deployment_advance(deployment.pk)
+    return deployment
+
+
+def test_guests_reach_the_internet_and_own_people_everything(node):
+    theirs, ours = job(site("lab"), container()), own(node, container())
+    assert running_on(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
+    theirs.instances.update(status=Allocation.Status.FAILED)
+    assert list(running_on(node)) == [ours.pk]
+
+
+def test_an_address_that_is_allowed_for_one_site_is_closed_to_the_next(node):
+    lab, school = site("lab"), site("school")
+    first, second = job(lab, container()), job(school, container())
+    rule_change(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
+    rule_change(node, "lab", allow=["10.1.0.0/16"], by=lab)
+    assert reach(first, node) == ["internet", "192.168.7.9:3128/tcp", "10.1.0.0/16"]
+    assert reach(second, node) == ["internet", "192.168.7.9:3128/tcp"]
+    rule_change(node, "school", reach="nothing", by=lab)
+    assert reach(second, node) == ["nothing"]
+
+
+def test_an_ensemble_without_a_way_out_gets_none_of_the_owners_addresses(node):
+    deployment = own(node, container(egress="none"))
+    rule_change(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
+    assert reach(deployment, node) == ["nothing"]
+
+
+def test_acceptance_lifts_the_firewall_only_while_it_fails(node):
+    deployment = job(site("lab"), container())
+    failure_accept(node, accepted=True, by=deployment.owner)
+    record(node, Proof(False, "nft is missing"))
+    assert reach(deployment, node) == ["everything"]
+    record(node, Proof(True))
+    assert reach(deployment, node) == ["internet"]
+
+
+def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
+    job(site("lab"), container(egress="none"))
+    settings.FIREWALL = False
+    assert list(running_on(node).values()) == [Egress()]
+
+
+def test_the_executor_gets_the_firewall_with_each_start(node, settings):
+    record(node, Proof(True))
+    guest, sealed = job(site("lab"), container()), own(node, container(egress="none"))
+    assert order_for(guest.instances.get()).egress == Egress(Reach.INTERNET)
+    assert order_for(sealed.instances.get()).egress == Egress(Reach.NOTHING)
+    settings.FIREWALL = False
+    with pytest.raises(ExecutorError, match="the firewall is off here"):
+        order_for(sealed.instances.get())
+
+
+def test_work_that_joins_another_network_has_the_firewall_of_that(node):
+    record(node, Proof(True))
+
+    def joining(other, **root):
+        tree = container(**root)
+        tree["allocations"]["web"]["execution"]["deployment_network"] = other.pk
+        deployment = world.submit(node, other.owner, tree)
+        deployment_advance(deployment.pk)
+        return deployment.instances.get()
+
+    assert order_for(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
+    with pytest.raises(ExecutorError, match="the network that it joins has a way out"):
+        order_for(joining(own(node, container()), egress="none"))
+
+
+def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):
+    deployment = job(site("lab"), container({"public": 20080, "private": 80}))
+    assert reach(deployment, node) == ["internet", "192.168.7.2:20080/tcp"]
+    deployment.instances.update(status=Allocation.Status.FAILED)
+    assert reach(deployment, node) == ["internet"]
+
+
+@pytest.mark.parametrize(
+    ("bound", "opened"), [("192.168.7.2", ["192.168.7.2:20080/tcp"]), ("192.168.7.1", []), ("127.0.0.1", [])]
+)
+def test_the_address_of_a_port_opens_nothing_but_this_machine(node, bound, opened):
+    deployment = job(site("lab"), container({"public": f"{bound}:20080", "private": 80}))
+    assert reach(deployment, node) == ["internet", *opened]
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "opened"),
+    [
+        ("192.168.7.30", 20080, ["192.168.7.30:20080"]),
+        ("Lab.example", 20080, ["192.168.7.30:20080"]),
+        ("192.168.7.30", 22, []),  # a service of that machine
+        ("192.168.7.1", 20080, []),  # the site has only claimed this address
+        ("192.168.7.2", 20080, []),  # another deployment's port on this machine
+        ("192.168.7.40", 20080, []),  # a blocked site
+        ("0.0.0.0/0", 20080, []),
+    ],
+)
+def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(node, host, port, opened):
+    lab = site("lab", answered_as="lab.example", answered_from="192.168.7.30")
+    Peer.objects.update(addresses=["https://192.168.7.1"], used_address="https://192.168.7.1")
+    site("relayed", answered_as="192.168.7.2", answered_from="192.168.7.2")
+    site("blocked", answered_as="192.168.7.40", answered_from="192.168.7.40", blocked_at=timezone.now())
+    deployment = job(lab, container(), DMS_DB_HOST=host, DMS_DB_PORT_5432=str(port))
+    assert reach(deployment, node) == ["internet", *opened]
+
+
+def test_an_answer_that_seems_to_come_from_the_router_opens_nothing(node, tmp_path, monkeypatch):
+    lab = site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
+    deployment = job(lab, container(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
+    monkeypatch.setattr(addresses, "ROUTES", tmp_path / "route")
+    assert reach(deployment, node) == ["internet", "192.168.7.1:49152"]
+    gateway = int.from_bytes(IPv4Address("192.168.7.1").packed, sys.byteorder)
+    addresses.ROUTES.write_text(f"Iface\tDestination\tGateway\neth0\t00000000\t{gateway:08X}\t0003\n")
+    assert reach(deployment, node) == ["internet"]
+
+
+def test_the_machine_knows_its_addresses_and_names():
+    assert [is_local(IPv4Address(one)) for one in ("127.0.0.1", "192.0.2.1")] == [True, False]
+    assert "127.0.0.1" in resolved("localhost")
+    assert [resolved(""), resolved("192.0.2.1")] == [[], ["192.0.2.1"]]
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "reach", "told"),
+    [
+        ("192.168.7.30", 20000, Reach.INTERNET, ("192.168.7.30", "20000")),
+        ("192.168.7.30", 8080, Reach.INTERNET, ("my-db", "5432")),
+        ("192.168.7.31", 20000, Reach.INTERNET, ("my-db", "5432")),
+        ("1.2.3.4", 8080, Reach.INTERNET, ("1.2.3.4", "8080")),
+        ("1.2.3.4", 8080, Reach.NOTHING, ("my-db", "5432")),
+    ],
+)
+def test_only_the_variables_of_a_closed_port_lead_through_the_private_network(host, port, reach, told):
+    egress = Egress(reach, (Opening(IPv4Network("192.168.7.30"), 20000),))
+    rest = ["DMS_MY_DB_NAME=my-db", "DMS_OLD_HOST=10.0.0.1", "DMS_OLD_PORT_80=80", "PLAIN"]
+    given = [f"DMS_MY_DB_HOST={host}", f"DMS_MY_DB_PORT_5432={port}", *rest]
+    wanted = [f"DMS_MY_DB_HOST={told[0]}", f"DMS_MY_DB_PORT_5432={told[1]}", *rest]
+    assert detoured(given, egress, resolved) == wanted

@@ -1,0 +1,176 @@
+"""Messages to an allocation: its handle leads to it, for whoever holds the right to its ensemble and nobody else."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.manifest import manifest_of
+from deployments.models import Allocation, AllocationSample, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.remote.services.grants import ensemble_grant
+from deployments.remote.services.received_requests import request_answer
+from deployments.rules import states
+from node.actors.invocation import receive
+from node.actors.rules.handle import Handle
+from node.models import Node, Onboarding
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import allocate, commit
+from tests.unit.deployments.world import parse_or_refuse
+from tests.unit.node.doorway import House, Sender, content, house
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+ID = "ab" * 32
+CHECK = {"type": "command", "exec": ["true"], "interval": 10_000_000_000}
+
+
+@pytest.fixture
+def here(monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    with house() as made:
+        Node.objects.update(executors={"process": {"available": True}})
+        Onboarding.objects.create(
+            node=made.node, cpu_centicores=200, ram_bytes=8 * world.GIB, disk_bytes=50 * world.GIB
+        )
+        made.node.refresh_from_db()
+        yield made
+
+
+@pytest.fixture
+def orchestrator(here: House) -> Sender:
+    """A site whose ensemble runs here: one allocation, started."""
+    sender = Sender()
+    owner = Identity.objects.create(did=sender.did, kind=Identity.Kind.PEER, name="orchestrator")
+    tree = world.ensemble(
+        {"one": world.allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
+    )
+    ensemble, _ = parse_or_refuse(tree)
+    request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
+    commit(owner, here.node, tree)
+    ensemble_grant(sender.did, ID)
+    allocate(owner)
+    deployment_advance(ID)
+    world.started(Allocation.objects.get())
+    Allocation.objects.update(health="healthy")
+    assert deployment_advance(ID) == states.RUNNING
+    return sender
+
+
+def handle() -> Handle:
+    """The allocation's handle, as the manifest tells it."""
+    (row,) = manifest_of(Deployment.objects.get())["allocations"].values()
+    found = Handle.parse(row["handle"])
+    assert found.inbox == Allocation.objects.get().pk
+    return found
+
+
+def said(sender: Sender, behavior: str, **payload: Any) -> Any:
+    answer = receive(sender.message(handle(), behavior, payload).to_json())
+    assert answer is not None
+    return content(answer)
+
+
+def test_an_allocation_is_asked_how_it_is_and_what_it_uses(here: House, orchestrator: Sender) -> None:
+    assert said(orchestrator, "/dms/actor/healthcheck") == {
+        "OK": True,
+        "Error": "",
+        "Status": "running",
+        "Health": "healthy",
+        "Failures": 0,
+    }
+    Allocation.objects.update(health="unhealthy", health_detail="exit code 1", health_failures=3)
+    unwell = said(orchestrator, "/dms/actor/healthcheck")
+    assert (unwell["OK"], unwell["Error"], unwell["Failures"]) == (False, "exit code 1", 3)
+    AllocationSample.objects.create(allocation=Allocation.objects.get(), at=timezone.now(), ram_used_bytes=7)
+    (sample,) = said(orchestrator, "/dms/allocation/stats")["Samples"]
+    assert (sample["allocation"], sample["ram_used_bytes"]) == ("here.one", 7)
+
+
+def test_its_check_is_the_ensembles(here: House, orchestrator: Sender) -> None:
+    known = Allocation.objects.get().spec["healthcheck"]
+    assert said(orchestrator, "/dms/actor/healthcheck/register", EnsembleID=ID, HealthCheck=known) == {
+        "OK": True
+    }
+    other = said(orchestrator, "/dms/actor/healthcheck/register", EnsembleID=ID, HealthCheck=CHECK)
+    assert other["type"].endswith("other_healthcheck")
+
+
+def test_it_is_started_restarted_and_stopped(here: House, orchestrator: Sender) -> None:
+    assert said(orchestrator, "/dms/allocation/start") == {"OK": True}
+    row = Allocation.objects.get()
+    assert (row.status, row.stopping) == ("running", False)
+    assert said(orchestrator, "/dms/allocation/restart") == {"OK": True}
+    row.refresh_from_db()
+    assert row.stopping
+    assert row.restart_why.startswith("asked for by")
+    Allocation.objects.update(desired_attempt=0)
+    assert said(orchestrator, "/dms/allocation/shutdown") == {"OK": True}
+    row.refresh_from_db()
+    assert (row.stopping, row.restart_why) == (True, "")
+
+
+def test_an_older_round_changes_nothing(here: House, orchestrator: Sender) -> None:
+    assert said(orchestrator, "/dms/allocation/restart", Epoch=0)["type"].endswith("stale_epoch")
+    assert not Allocation.objects.get().stopping
+
+
+def test_nobody_else_reaches_it(here: House, orchestrator: Sender) -> None:
+    stranger = said(Sender(), "/dms/allocation/restart")
+    assert stranger["type"].endswith("not_authorized")
+    assert stranger["capability"] == f"/dms/ensemble/{ID}/allocation/restart"
+    assert not Allocation.objects.get().stopping
+
+
+def test_what_it_does_not_know_is_said_with_what_it_does(here: House, orchestrator: Sender) -> None:
+    unknown = said(orchestrator, "/dms/node/drain")
+    assert unknown["type"].endswith("unknown_behavior")
+    assert "/dms/allocation/restart" in unknown["hint"]
+
+
+@pytest.fixture
+def own(here: House) -> Deployment:
+    """A running deployment of the site's own: one allocation."""
+    deployment = world.submit(here.node, here.person, world.ensemble({"one": world.allocation("service")}))
+    deployment_advance(deployment.pk)
+    world.started(Allocation.objects.get())
+    deployment_advance(deployment.pk)
+    return deployment
+
+
+def test_a_root_speaks_to_what_the_site_runs_itself(here: House, own: Deployment) -> None:
+    root = Sender().trusted()
+    assert said(root, "/dms/actor/healthcheck") == {"OK": True, "Error": "", "Status": "running"} | {
+        "Health": "",
+        "Failures": 0,
+    }
+    assert said(root, "/dms/actor/healthcheck/register", EnsembleID=own.pk) == {"OK": True}
+    AllocationSample.objects.create(allocation=Allocation.objects.get(), at=timezone.now(), ram_used_bytes=7)
+    (sample,) = said(root, "/dms/allocation/stats")["Samples"]
+    assert sample["ram_used_bytes"] == 7
+    assert said(root, "/dms/allocation/logs")["Cursor"]
+    assert said(root, "/dms/allocation/restart")["OK"]
+    assert Allocation.objects.get().stopping
+    assert said(root, "/dms/allocation/shutdown")["OK"]
+    world.ended(Allocation.objects.get(), "stopped")
+    assert said(root, "/dms/allocation/start") == {"OK": True}
+    assert Allocation.objects.get().status == "pending"
+    refused = said(Sender(), "/dms/allocation/stats")
+    assert refused["capability"] == "/dms/node/allocation/inbox/stats"
+
+
+def test_an_ensemble_has_an_inbox_at_its_orchestrator(here: House, own: Deployment) -> None:
+    orchestrator = Handle.parse(manifest_of(own)["orchestrator"])
+    assert (orchestrator.inbox, orchestrator.host) == (own.pk, here.node.peer_id)
+
+    def told(behavior: str) -> Any:
+        answer = receive(Sender().trusted().message(orchestrator, behavior, {}).to_json())
+        assert answer is not None
+        return content(answer)
+
+    assert told("/dms/node/deployment/status")["Status"] == "Running"
+    assert "/dms/node/deployment/status" in told("/dms/node/drain")["hint"]

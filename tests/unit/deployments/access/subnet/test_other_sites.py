@@ -1,0 +1,216 @@
+"""A plan travels with the wanted part, and the reports of routers with the state of the job."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.access.subnet.overview import overview_of
+from deployments.access.subnet.rules.wire import Link, Plan, Report, Way
+from deployments.access.subnet.services import reported
+from deployments.engine.advance import deployment_advance
+from deployments.models import Deployment, Job, Part, Router, Subnet
+from deployments.remote.rules.leases import SILENT
+from deployments.remote.services.reports import report_answered, report_due
+from deployments.rules import states
+from deployments.selectors import warnings_of
+from node.actors.rules.envelope import Envelope
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.access.subnet.routers import Machines, key_of, spread, with_engine
+from tests.unit.deployments.played_orchestrator import ID, Orchestrator
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    WHOLE,
+    Provider,
+    again,
+    bids_in,
+    reports,
+    silent_for,
+    steps,
+    take_work,
+)
+from tests.unit.deployments.updating import worked
+from tests.unit.node.doorway import House
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+@pytest.fixture
+def release() -> str:
+    return CHANGING
+
+
+class Pair:
+    """A deployment with `web` here and `one` on the played site, whose router is played, too."""
+
+    def __init__(self, here: House, there: Provider) -> None:
+        self.there, self.machines, self.plans = there, Machines(), []
+        there.other.answer, there.default_rights = self._answer, True
+        take_work(here)
+        Node.objects.update(executors={"docker": {"available": True}}, router_engine="ours")
+        tree = spread({"web": here.node.peer_id, "one": there.peer_id})
+        del tree["nodes"]["at-one"]
+        tree["nodes"]["n"] = {"allocations": ["one"], "failure_recovery": "redeploy"}
+        tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 4}
+        self.deployment = world.submit(here.node, here.root, tree)
+        deployment_advance(self.deployment.pk)
+        bids_in(self.deployment)
+
+    def _answer(self, envelope: Envelope) -> Any:
+        if document := envelope.payload().get("Network"):
+            self.plans.append(Plan.model_validate(document))
+        answer = self.there.answer(envelope)
+        return answer | self.network() if "Sequence" in answer else answer
+
+    def network(self) -> dict[str, Any]:
+        told = [self.machines.report(plan, self.there.peer_id, ["one"]) for plan in self.plans[-1:]]
+        return {"Network": [one.model_dump(mode="json") for one in told]} if told else {}
+
+    def settle(self) -> Deployment:
+        for _ in range(20):
+            steps(self.deployment)
+            if not (self.machines.turn(self.deployment) or worked(self.deployment)):
+                return again(self.deployment)
+            deployment_advance(self.deployment.pk)
+        raise AssertionError("the plan keeps changing")
+
+
+@pytest.fixture
+def pair(here: House, there: Provider, monkeypatch: pytest.MonkeyPatch) -> Pair:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    there.router = "theirs"
+    return Pair(here, there)
+
+
+def test_a_site_gets_the_plan_with_its_commit_and_starts_when_the_link_is_up(pair: Pair) -> None:
+    steps(pair.deployment)
+    assert (pair.plans[0].generation, pair.there.told[1]) == (1, "commit")
+    assert "allocate" not in pair.there.told
+    deployment = pair.settle()
+    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
+    assert pair.plans[-1] == Router.objects.get().planned
+    assert {one.name for one in pair.plans[-1].names} == {"web", "one"}
+
+
+@pytest.mark.parametrize("release", [WHOLE])
+@pytest.mark.parametrize("router", ["", "theirs"], ids=["an earlier release", "a token for its messages"])
+def test_a_site_that_cannot_change_a_part_gets_no_plan_and_no_wait(
+    here: House, there: Provider, router: str
+) -> None:
+    there.router = router
+    pair = Pair(here, there)
+    deployment = pair.settle()
+    assert (deployment.status, pair.plans) == (states.RUNNING, [])
+    assert "names do not reach across" in warnings_of(deployment)[0].message
+
+
+def test_a_site_speaks_only_for_its_own_nodes_and_a_broken_report_keeps_its_job(
+    pair: Pair, here: House
+) -> None:
+    before = pair.settle().subnet.reports[here.node.peer_id]
+    false = Report(member=here.node.peer_id, public_key=key_of("theirs")).model_dump(mode="json")
+    network = [false, {"member": pair.there.peer_id, "names": 7}]
+    assert reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, Network=network)) == ""
+    assert Subnet.objects.get().reports == {here.node.peer_id: before}
+
+
+def test_the_overview_names_the_machine_of_another_site(pair: Pair) -> None:
+    names = {one.id: one.name for one in overview_of(pair.settle()).machines}
+    assert pair.there.peer_id in names
+    assert not names.keys() & names.values()
+
+
+def test_a_new_round_trip_is_stored_and_sends_no_plan(pair: Pair, here: House) -> None:
+    pair.settle()
+    link = Link(to=here.node.peer_id, way=Way.DIRECT)
+    for round_trip_ms in (1.0, 2.0):
+        generation = Part.objects.get().generation
+        timed = link.model_copy(update={"round_trip_ms": round_trip_ms})
+        pair.machines.odd[pair.there.peer_id] = {"links": (timed,)}
+        reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, **pair.network()))
+        deployment_advance(pair.deployment.pk)
+    assert Subnet.objects.get().reported[pair.there.peer_id].links == (timed,)
+    assert Part.objects.get().generation == generation
+
+
+def test_a_plan_that_a_silent_site_has_missed_does_not_put_its_loss_off(pair: Pair, here: House) -> None:
+    pair.settle()
+    pair.machines.cut.add(frozenset((here.node.peer_id, pair.there.peer_id)))
+    pair.machines.turn(pair.deployment)
+    deployment_advance(pair.deployment.pk)
+    assert Part.objects.get().behind
+    silent_for(SILENT + timedelta(seconds=1))
+    assert Part.objects.get().lost_at is not None
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Orchestrator:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    node, other = with_engine(world.make_node()), world.make_owner("orchestrator")
+    other.kind = other.Kind.PEER
+    other.save()
+    return Orchestrator(other, node, spread({"one": node.peer_id}))
+
+
+def plan_with(site: Orchestrator, **changes: Any) -> dict[str, Any]:
+    members = [
+        {"id": key, "shares": [{"ranges": [f"10.216.3.{first}/29"], "router": f"10.216.3.{first}"}]}
+        for key, first in ((site.node.peer_id, 8), ("other", 16))
+    ]
+    return {"generation": 1, "segments": [{"subnet": "10.216.0.0/22"}], "members": members} | changes
+
+
+def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(site: Orchestrator) -> None:
+    site.hold("one", network=plan_with(site))
+    assert report_answered(ID, timezone.now()).network == []
+    report = Report(member=site.node.peer_id, generation=1, public_key=key_of("ours"))
+    reported(ID, Router.objects.get().node_id, report)
+    due = report_due(ID, timezone.now())
+    assert due is not None and due.state.wire()["Network"] == [report.model_dump(mode="json")]
+    site.wish("run", "one").send(network=plan_with(site))
+    world.started(site.row("one"))
+    site.wish("stop", "one").send(network=plan_with(site))
+    assert Router.objects.exists()
+    world.ended(site.row("one"), "stopped", None)
+    assert deployment_advance(ID) == states.COMPLETED
+    assert not Router.objects.exists() and "Network" not in report_answered(ID, timezone.now()).wire()
+
+
+def test_a_part_without_a_plan_ends_the_membership(site: Orchestrator) -> None:
+    site.hold("one", network=plan_with(site))
+    site.send()
+    assert not Router.objects.exists()
+
+
+@pytest.mark.parametrize(
+    ("changes", "said"),
+    [
+        ({"segments": [{"subnet": "8.8.8.0/22"}]}, "the subnet 8.8.8.0/22 is not private"),
+        ({"segments": [{"subnet": "10.0.0.0/8"}]}, "a size that no node chooses"),
+        ({"segments": [{"subnet": "10.216.4.0/22"}]}, "addresses outside of their segment"),
+        ({"names": [{"name": "db", "address": "192.168.1.1"}]}, "outside of its segment"),
+        ({"names": [{"name": "db\nserver=x", "address": "10.216.3.9"}]}, "names.0.name: String should match"),
+        ({"forwards": [{"old": "10.216.3.1", "new": "192.168.1.1"}]}, "leaves its segment"),
+        ({"relays": [{"left": "a", "right": "other", "by": "other"}]}, "a is no member"),
+        (
+            {"members": [{"id": "x", "endpoints": [{"host": "127.0.0.1", "port": 53}]}]},
+            "no address of another",
+        ),
+        ({"members": [{"id": "x"}, {"id": "x"}]}, "the same id"),
+    ],
+)
+def test_a_provider_keeps_its_plan_and_says_what_is_wrong_with_the_next(
+    site: Orchestrator, changes: dict[str, Any], said: str
+) -> None:
+    site.hold("one", network=plan_with(site))
+    site.send(network=plan_with(site, generation=2, **changes))
+    assert Router.objects.get().planned.generation == 1
+    (document,) = report_answered(ID, timezone.now()).network or ()
+    assert said in Report.model_validate(document).problem
+    site.send(network=plan_with(site, generation=3))
+    assert (Router.objects.get().planned.generation, Job.objects.get().plan_fault) == (3, "")

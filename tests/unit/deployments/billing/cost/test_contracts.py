@@ -1,0 +1,346 @@
+"""Contracts: their terms, their states, and the copies that two sites send each other."""
+
+from __future__ import annotations
+
+import itertools
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pydantic import ValidationError
+
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.behaviors.contracts import contract_create
+from deployments.billing.cost.messages import ContractRequest
+from deployments.billing.cost.rules.contract import (
+    NEXT,
+    ContractEvent,
+    ContractState,
+    SignedContract,
+    after,
+    did_for,
+)
+from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.services import contracts, statements
+from deployments.models import Contract
+from node.actors.registry import Call
+from node.models import Peer
+from tests.support.examples import examples
+from tests.unit.deployments.billing.cost.books import BY_TIME, DAY, HOUR, Partner
+from tests.unit.node.other_site import Other
+
+pytestmark = pytest.mark.django_db
+
+
+def refused(act, *args):
+    with pytest.raises(Refusal) as caught:
+        act(*args)
+    return caught.value
+
+
+def state(row):
+    row = Contract.objects.get(pk=row.pk)
+    return row.paper.state(timezone.now(), row.settled_at)
+
+
+def create(node, **changes):
+    asked = {
+        "participants": {"provider": "lab"},
+        "duration": {"end_date": timezone.now() + timedelta(days=30)},
+        "payment_details": BY_TIME | {"pricing_currency": "EUR"},
+    }
+    made = contract_create(
+        Call(node.identity, node, timezone.now()), ContractRequest.model_validate(asked | changes)
+    )
+    return Contract.objects.get(pk=made.contract_did)
+
+
+def accepted_by(lab, paper):
+    return paper.signed(lab.other.key).with_act(lab.other.key, Deed.ACCEPT, timezone.now())
+
+
+def test_both_sites_sign_the_same_bytes_and_the_contract_runs_its_course(node, lab, machine):
+    start = timezone.now() + timedelta(days=1)
+    row = create(node, duration={"start_date": start, "end_date": start + timedelta(days=2)})
+    assert (state(row), row.untold, row.paper.parties) == ("PROPOSED", True, (lab.did, node.identity.did))
+    lab.sends(accepted_by(lab, row.paper))
+    assert state(row) == "ACCEPTED"
+    machine.passes(DAY)
+    assert state(row) == "ACTIVE"
+    machine.passes(2 * DAY + HOUR)
+    assert state(row) == "COMPLETED"
+    contracts.contracts_settle(timezone.now())
+    row = Contract.objects.get()
+    row.paper.verify()
+    events = [one.event for one in row.paper.transitions(timezone.now(), row.settled_at)]
+    assert events == ["PROPOSE", "ACCEPTED", "ACTIVATE", "COMPLETE", "SETTLE"]
+
+
+def test_a_contract_with_charges_is_settled_only_when_they_are_paid(lab, machine):
+    row = lab.contract()
+    guest = lab.guest("web", contract=row)
+    guest.run("web")
+    machine.passes(HOUR)
+    guest.stop("web")
+    contracts.contract_terminate(row.did, timezone.now())
+    machine.passes(30 * DAY)
+
+    def settled():
+        contracts.contracts_settle(timezone.now())
+        return state(row) == "SETTLED"
+
+    assert not settled()
+    statement = lab.signs(lab.claim())
+    lab.does(statement, Deed.PAY, "transfer 7")
+    assert not settled()
+    statements.statement_pay(statement.pk, None, timezone.now())
+    assert settled()
+
+
+def test_only_the_allowed_changes_of_state_exist():
+    for before, event in itertools.product(ContractState, ContractEvent):
+        if (before, event) not in NEXT:
+            assert refused(after, before, event).code == "contract_state"
+
+
+def test_each_site_can_take_only_the_steps_that_are_open_to_it(node, lab, machine):
+    now = timezone.now()
+    assert "lab has to accept it" in refused(contracts.contract_accept, create(node).did, now).detail
+    firm = lab.contract(termination_option={"allowed": False})
+    assert "is ACTIVE" in refused(contracts.contract_accept, firm.did, now).detail
+    assert refused(contracts.contract_terminate, firm.did, now).code == "termination_not_allowed"
+    assert refused(lab.does, firm, Deed.TERMINATE).code == "contract_forged"
+    loose = lab.contract(notice_s=HOUR)
+    contracts.contract_terminate(loose.did, now)
+    assert "given notice" in refused(contracts.contract_terminate, loose.did, now).detail
+    machine.passes(HOUR)
+    assert "is TERMINATED" in refused(contracts.contract_terminate, loose.did, timezone.now()).detail
+
+
+def test_a_declined_or_outdated_proposal_cannot_be_accepted(lab, machine):
+    declined, outdated = lab.proposal(), lab.proposal()
+    for paper in (declined, outdated):
+        lab.sends(paper)
+    contracts.contract_terminate(declined.contract_did, timezone.now())
+    assert refused(contracts.contract_accept, declined.contract_did, timezone.now()).code == "contract_state"
+    machine.passes(100 * DAY)
+    assert refused(contracts.contract_accept, outdated.contract_did, timezone.now()).code == "contract_state"
+
+
+def test_an_altered_contract_is_refused_by_name(lab):
+    paper = lab.proposal()
+    paper.terms.payment_details.fee_per_time_unit = "0.01"
+    assert refused(lab.sends, paper).code == "contract_altered"
+    assert not Contract.objects.exists()
+
+
+def test_a_forged_contract_is_refused_by_name(node, lab):
+    ours = create(node).paper
+    cheaper = ours.model_copy(deep=True)
+    cheaper.terms.payment_details.fee_per_time_unit = "99"
+    cheaper.contract_did = did_for(cheaper.terms)
+    stranger, now = PrivateKey.generate(), timezone.now()
+    for forged in (
+        accepted_by(lab, cheaper),
+        ours.signed(stranger).with_act(stranger, Deed.ACCEPT, now),
+        ours.signed(lab.other.key),
+        lab.proposal(proposed_by=node.identity.did),
+        lab.proposal().with_act(lab.other.key, Deed.ACCEPT, now),
+        lab.proposal().model_copy(update={"signatures": []}),
+        ours.signed(lab.other.key).with_act(lab.other.key, Deed.ACCEPT, now + timedelta(hours=1)),
+    ):
+        assert refused(lab.sends, forged).code == "contract_forged"
+    assert Contract.objects.get().paper == ours
+
+
+def test_a_notice_of_one_contract_does_not_end_another(lab):
+    first, second = lab.contract().paper, lab.contract().paper
+    notice = first.with_act(lab.other.key, Deed.TERMINATE, timezone.now()).acts[-1]
+    assert (
+        refused(lab.sends, second.model_copy(update={"acts": [*second.acts, notice]})).code
+        == "contract_forged"
+    )
+
+
+def test_a_replayed_contract_is_refused_by_name_and_revives_nothing(node, lab, machine):
+    row = lab.contract()
+    running = row.paper
+    third = Partner(node, Other(name="third"))
+    assert refused(third.sends, running).code == "contract_replayed"
+    lab.does(row, Deed.TERMINATE)
+    machine.passes(1)
+    assert refused(lab.sends, running).code == "contract_replayed"
+    assert state(row) == "TERMINATED"
+    # The site may have been restored from a backup, so it gets the present copy.
+    assert Contract.objects.get().tell_at == timezone.now()
+    late = lab.proposal()
+    machine.passes(101 * DAY)
+    assert refused(lab.sends, late).code == "contract_replayed"
+
+
+def test_a_copy_that_arrives_twice_changes_nothing(lab):
+    paper = lab.proposal()
+    lab.sends(paper)
+    lab.sends(paper)
+    assert Contract.objects.get().paper == paper
+
+
+def test_a_site_that_was_restored_gets_its_contract_back(lab):
+    paper = lab.contract().paper
+    Contract.objects.all().delete()
+    lab.sends(paper)
+    assert state(Contract.objects.get()) == "ACTIVE"
+
+
+def test_a_withdrawal_wins_against_an_acceptance_that_crosses_it(node, lab):
+    ours = create(node)
+    contracts.contract_terminate(ours.did, timezone.now())
+    assert refused(lab.sends, accepted_by(lab, ours.paper)).code == "contract_replayed"
+    theirs = lab.proposal()
+    lab.sends(theirs)
+    row = contracts.contract_accept(theirs.contract_did, timezone.now())
+    lab.sends(theirs.with_act(lab.other.key, Deed.WITHDRAW, timezone.now()))
+    assert state(ours) == state(row) == "TERMINATED"
+
+
+def test_a_site_cannot_withdraw_what_it_knows_to_be_accepted(lab):
+    row = lab.contract(termination_option={"allowed": False})
+    proposal = row.paper.model_copy(update={"signatures": row.paper.signatures[:1], "acts": []})
+    assert (
+        refused(lab.sends, proposal.with_act(lab.other.key, Deed.WITHDRAW, timezone.now())).code
+        == "contract_replayed"
+    )
+    assert state(row) == "ACTIVE"
+
+
+def test_a_site_cannot_heap_up_proposals(lab):
+    for _ in range(contracts.PROPOSALS_A_DAY):
+        lab.sends(lab.proposal())
+    assert refused(lab.sends, lab.proposal()).code == "too_many_contracts"
+
+
+@pytest.mark.parametrize(
+    ("changes", "path"),
+    [
+        ({"solution_enabler_did": {"uri": "did:key:zThird"}}, "solution_enabler_did"),
+        ({"payment_validator_did": "did:key:zThird"}, "payment_validator_did"),
+        ({"metadata": {"contract_chain_role": "head"}}, "metadata.contract_chain_role"),
+        ({"penalties": [{"condition": "late", "penalty": "1"}]}, "penalties"),
+        ({"disable_billing": True}, "disable_billing"),
+        (
+            {"payment_details": BY_TIME | {"pricing_currency": "NTX", "payment_type": "blockchain"}},
+            "payment_details.payment_type",
+        ),
+    ],
+)
+def test_a_field_without_an_effect_is_refused_by_name(node, lab, changes, path):
+    refusal = refused(lambda: create(node, **changes))
+    assert (refusal.code, [one.path for one in refusal.reasons]) == ("contract_unsupported", [path])
+
+
+def test_the_form_of_the_original_is_taken(node, lab):
+    row = create(
+        node,
+        participants={"provider": {"uri": node.identity.did}, "requestor": {"uri": lab.did}},
+        solution_enabler_did={"uri": node.identity.did},
+        resource_configuration={"cpu": {"cores": 2.5}, "ram": {"size": 1 << 30}},
+        payment_details={
+            "payment_model": "fixed_rental",
+            "fixed_rental_amount": "5",
+            "pricing_currency": "EUR",
+        },
+    )
+    terms = row.paper.terms
+    assert (row.given, terms.payment_details.cycle_s) == (True, HOUR)
+    assert terms.resource_configuration.words == "2.5 cores, 1 GiB of memory"
+
+
+def test_faulty_terms_name_each_field(node, lab):
+    payment = {"payment_model": "periodic", "fee_per_deployment": "1", "pricing_currency": "EUR"}
+    refusal = refused(lambda: create(node, payment_details=payment, duration={"end_date": timezone.now()}))
+    assert [one.path.rpartition(".")[2] for one in refusal.reasons] == [
+        "fee_per_time_unit",
+        "time_unit",
+        "fee_per_deployment",
+        "end_date",
+    ]
+    assert refused(lambda: create(node, participants={})).code == "invalid_contract"
+    assert refused(lambda: create(node, participants={"provider": "did:key:zUnknown"})).code == "not_found"
+
+
+def test_a_site_of_an_earlier_release_gets_no_proposal(node, lab):
+    Peer.objects.update(version="0.2.0", greeted_at=timezone.now())
+    assert refused(create, node).code == "earlier_release"
+
+
+def test_any_timing_of_the_acts_gives_only_allowed_changes_of_state(lab):
+    begin, key = timezone.now(), lab.other.key
+    moments = st.integers(-5, 40).map(lambda number: begin + timedelta(seconds=number))
+
+    @settings(max_examples=examples(1_000))
+    @given(moments, st.none() | moments, st.none() | moments, st.integers(0, 10), moments)
+    def check(start, accepted, ended, notice_s, now):
+        end = max(start, begin) + timedelta(seconds=20)
+        paper = lab.proposal(notice_s=notice_s, duration={"start_date": start, "end_date": end})
+        if accepted:
+            paper = paper.with_act(key, Deed.ACCEPT, accepted)
+        if ended:
+            paper = paper.with_act(key, Deed.TERMINATE if accepted else Deed.WITHDRAW, ended)
+        found = paper.transitions(now)
+        assert all(NEXT[one.before, one.event] is one.to for one in found)
+
+    check()
+
+
+def test_no_changed_member_of_a_copy_passes(lab):
+    document = lab.contract(notice_s=5, contract_terms="ä <b>").paper.wire()
+
+    def places(value, path=()):
+        items = (
+            value.items()
+            if isinstance(value, dict)
+            else enumerate(value)
+            if isinstance(value, list)
+            else None
+        )
+        return (
+            [path] if items is None else [one for name, item in items for one in places(item, (*path, name))]
+        )
+
+    @settings(max_examples=examples(1_000))
+    @given(
+        st.sampled_from(places(document)), st.none() | st.booleans() | st.integers() | st.text(max_size=30)
+    )
+    def check(path, value):
+        changed = inner = SignedContract.model_validate(document).wire()
+        for name in path[:-1]:
+            inner = inner[name]
+        inner[path[-1]] = value
+        try:
+            paper = SignedContract.model_validate(changed)
+            paper.verify()
+        except (Refusal, ValidationError):
+            return
+        assert paper.wire() == document
+
+    check()
+
+
+def test_the_parties_may_have_the_name_that_the_original_gives_them(node, lab):
+    asked = {
+        "contract_participants": {"provider": {"uri": lab.did}, "requestor": {"uri": ""}},
+        "resource_configuration": {"cpu": {"cores": 2, "clock_speed": 0}},
+        "duration": {"end_date": timezone.now() + timedelta(days=30)},
+        "payment_details": BY_TIME | {"pricing_currency": "EUR"},
+    }
+    made = contract_create(Call(node.identity, node, timezone.now()), ContractRequest.model_validate(asked))
+    terms = Contract.objects.get(pk=made.contract_did).paper.terms
+    assert (terms.participants.provider, terms.resource_configuration.cpu.model_dump()) == (
+        lab.did,
+        {"cores": 2},
+    )
+    fast = {"cpu": {"cores": 2, "clock_speed": 3e9}}
+    assert refused(lambda: create(node, resource_configuration=fast)).code == "contract_unsupported"

@@ -1,0 +1,232 @@
+"""A provider charges each instance the price of its bid, from its start to its end."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deployments.billing.cost.rules.spans import OPEN
+from deployments.billing.cost.services.meter import meter_end, meter_start, meters_check
+from deployments.billing.cost.services.statements import statements_look
+from deployments.billing.cost.services.volumes import volumes_meter
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
+from deployments.models import Allocation, AllocationSample, Charge, Deployment, Statement
+from deployments.remote.services.reports import report_answered
+from deployments.removal import deployments_delete, take_away
+from deployments.rules.failures import Cause
+from node.capability.rules.money import Rates
+from node.models import Node, Volume
+from tests.unit.deployments import world
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, ends, so_far
+
+pytestmark = pytest.mark.django_db
+
+
+def asks(node, text):
+    Node.objects.filter(pk=node.pk).update(price=Rates.parse(text).document())
+
+
+@pytest.fixture
+def guest(node, lab):
+    asks(node, "1.20 EUR per core")
+    found = lab.guest("web", failure_recovery="one_for_one")
+    found.run("web")
+    return found
+
+
+def test_an_instance_costs_its_resources_and_its_share_of_the_fixed_amount(node, lab, machine):
+    asks(node, "0.02 EUR per core, 0.004 EUR per GiB, 0.50 EUR")
+    guest = lab.guest("web", "db")
+    guest.run("web", "db")
+    machine.passes(2 * HOUR)
+    guest.stop("db")
+    machine.passes(HOUR)
+    # Each costs 0.5 x 0.02 + 0.25 x 0.004 + 0.50 / 2 = 0.261 an hour.
+    assert so_far() == (5 * HOUR, "1.305 EUR")
+
+
+def test_a_later_change_of_rates_touches_neither_a_bid_nor_what_runs(node, lab, guest, machine):
+    other = lab.guest("late")
+    other.bid(1, "late")
+    asks(node, "100 EUR per core")
+    other.wish("hold", "late").send()
+    other.wish("run", "late").send()
+    world.started(other.row("late"))
+    machine.passes(HOUR)
+    assert so_far() == (2 * HOUR, "1.2 EUR")
+
+
+def test_work_of_the_sites_own_people_is_not_charged(node, machine):
+    asks(node, "1 EUR")
+    own = world.submit(node, world.make_owner(), world.ensemble({"web": world.allocation("service")}))
+    deployment_advance(own.pk)
+    assert world.started(Allocation.objects.get())
+    assert not Charge.objects.exists()
+
+
+def test_an_end_that_is_noticed_late_counts_from_the_time_of_the_engine(guest, machine):
+    ended = timezone.now() + timedelta(minutes=10)
+    guest.wish("stop", "web").send()
+    machine.passes(5 * HOUR)
+    ends(guest, "web", Ending(Cause.STOPPED, at=ended))
+    assert so_far() == (600, "0.1 EUR")
+
+
+def test_a_restart_after_a_crash_goes_on_in_the_same_span(guest, machine):
+    machine.passes(100)
+    ends(guest, "web", Ending(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
+    machine.passes(2)
+    assert world.started(guest.row("web"))
+    machine.passes(98)
+    assert (Charge.objects.count(), so_far()[0]) == (1, 200)
+
+
+def test_a_stopped_instance_costs_nothing_until_it_starts_again(lab, machine):
+    guest = lab.guest("web", "db")
+    guest.run("web", "db")
+    machine.passes(100)
+    guest.stop("web")
+    machine.passes(DAY)
+    guest.start("web")
+    assert world.started(guest.row("web"))
+    machine.passes(50)
+    assert so_far(key="web~1")[0] == 150
+
+
+def test_a_machine_without_power_charges_until_its_last_sample(guest, machine):
+    machine.passes(HOUR)
+    AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
+    machine.passes(9 * HOUR)
+    machine.reboots()
+    machine.passes(30)
+    ends(guest, "web", Ending(Cause.ENGINE_RESTARTED, at=timezone.now()))
+    assert world.started(guest.row("web"))
+    machine.passes(HOUR)
+    assert so_far() == (2 * HOUR, "1.2 EUR")
+
+
+def test_a_lost_node_charges_until_its_last_sample(guest, machine):
+    machine.passes(HOUR)
+    AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
+    machine.passes(HOUR)
+    allocations_write_off(Allocation.objects.all(), Cause.NODE_LOST, "lost", timezone.now())
+    machine.passes(HOUR)
+    assert so_far()[0] == HOUR
+
+
+def test_no_statement_counts_the_time_in_which_a_node_stays_lost(lab, guest, machine):
+    machine.passes(HOUR)
+    AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
+    machine.goes_to(2027, 3, 31)
+    Node.objects.update(lost_at=timezone.now())
+    for days, standing in ((2, "due"), (1, "unsigned")):
+        machine.passes(days * DAY)
+        lab.is_heard()
+        statements_look(timezone.now())
+        assert Statement.objects.get().standing == standing
+    assert lab.signs(Statement.objects.get()).seconds == HOUR
+
+
+@pytest.mark.parametrize("step", [-DAY, -5, 5, 400 * DAY])
+def test_a_clock_that_is_set_does_not_change_the_length_of_a_span(guest, machine, step):
+    machine.passes(100)
+    machine.is_off_by(step)
+    machine.passes(100)
+    ends(guest, "web", Ending(Cause.GONE, at=timezone.now()))
+    assert Charge.objects.get().span.seconds == 200
+
+
+def test_a_span_never_begins_in_a_period_that_is_signed(lab, guest, machine):
+    machine.passes(100)
+    guest.stop("web")
+    machine.goes_to(2027, 4, 1, 0, 5)
+    march = lab.signs(lab.claim())
+    machine.is_off_by(-HOUR)
+    meter_start(guest.row("web"), timezone.now(), timezone.now())
+    machine.passes(60)
+    meter_end(guest.row("web"), timezone.now())
+    assert Charge.objects.latest("number").span == (march.end, march.end + 60)
+
+
+def test_a_span_of_a_clock_that_was_years_ahead_comes_back_to_the_present_month(node, lab, guest, machine):
+    guest.stop("web")
+    machine.is_off_by(1_000 * DAY)
+    meter_start(guest.row("web"), timezone.now(), timezone.now())
+    machine.passes(60)
+    meter_end(guest.row("web"), timezone.now())
+    machine.is_off_by(0)
+    lab.is_heard()
+    meters_check(node, timezone.now())
+    assert so_far()[0] == 60
+
+
+def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node, guest, machine):
+    machine.passes(HOUR)
+    asks(node, "2.40 EUR per core")
+    guest.bid(2, "web", Outdated={"Instances": ["web~1"], "Back": False})
+    guest.wish("hold", "web", number=2, current=False).send()
+    guest.wish("run", "web", number=2, current=False, leased=False).send()
+    world.started(guest.row("web", 2))
+    machine.passes(60)
+    del guest.wishes["web", 1]
+    guest.wish("run", "web", number=2, current=True).send()
+    ends(guest, "web", Ending(Cause.STOPPED, at=timezone.now()))
+    machine.passes(HOUR - 60)
+    assert (so_far(key="web~1"), so_far(key="web~2")) == ((3_660, "0.61 EUR"), (HOUR, "1.2 EUR"))
+    # The report no longer lists the old instance, and still has its end.
+    told = report_answered(guest.key, timezone.now()).metered
+    assert [(key, end and end - start) for key, _, start, end in told] == [("web~2", None), ("web~1", 3_660)]
+
+
+def test_what_has_run_since_before_an_upgrade_is_counted_from_then_on_without_a_price(node, guest, machine):
+    Charge.objects.all().delete()
+    Allocation.objects.update(tariff=None)
+    machine.passes(HOUR)
+    for _ in range(2):
+        meters_check(node, timezone.now())
+    machine.passes(60)
+    assert so_far() == (60, "")
+
+
+def test_the_meter_outlives_the_deployment(guest, machine):
+    machine.passes(HOUR)
+    guest.stop("web")
+    report_answered(guest.key, timezone.now())
+    deployments_delete([guest.key], actor="")
+    take_away(lambda key: None)
+    assert not Deployment.objects.exists()
+    assert so_far() == (HOUR, "0.6 EUR")
+
+
+def test_a_provider_has_a_name_only_if_the_other_site_tells_it(lab):
+    for told in ({}, {"person_name": "ada"}):
+        guest = lab.guest("web")
+        guest.hold("web", person="0123456789abcdef", **told)
+        guest.wish("run", "web").send()
+        world.started(guest.row("web"))
+    assert list(Charge.objects.order_by("pk").values_list("person", "person_name")) == [
+        ("0123456789abcdef", ""),
+        ("0123456789abcdef", "ada"),
+    ]
+
+
+@pytest.mark.parametrize(("rate", "cost"), [("0.03 EUR per GiB-month", "0.07 EUR"), ("free", "")])
+def test_a_volume_that_stays_costs_the_rate_of_the_bid_for_each_begun_gib(node, lab, machine, rate, cost):
+    asks(node, rate)
+    guest = lab.guest("web")
+    guest.run("web")
+    guest.stop("web")
+    asks(node, "9 EUR per GiB-month")
+    Volume.objects.create(node=node, owner=guest.site, name="data.0123456789abcdef", used_bytes=world.GIB + 1)
+    for days, size in ((10, 5 * world.GIB), (10, 0), (10, 0)):
+        volumes_meter(timezone.now())
+        volumes_meter(timezone.now())
+        machine.passes(days * DAY)
+        Volume.objects.update(used_bytes=size)
+    # 2 GiB and then 5 GiB, each for a third of a month.
+    assert so_far(kind="volume")[1] == cost
+    assert not Charge.objects.filter(end=OPEN).exists()

@@ -1,0 +1,327 @@
+"""The site that places work: its own meter, the contracts of its ensembles, and its budgets."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Organisation, Role, Team, TeamMembership
+from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.rules.spans import second
+from deployments.billing.cost.services import budgets, contracts
+from deployments.billing.cost.services.cover import Cover
+from deployments.billing.cost.services.exchange import papers_tell, sites_to_tell
+from deployments.billing.cost.services.volumes import volumes_meter
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.change.services import change_apply, change_of
+from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment
+from deployments.placement.consent.rules import Machines
+from deployments.placement.plan.services import plan
+from deployments.placement.price.services import total_of
+from deployments.rules import states
+from deployments.spec.translate.compose import translate
+from node.capability.rules.money import Money
+from node.models import Node, Notice, Peer, Volume
+from node.peers.rules.delivery import Unreachable
+from node.volume.people import person_key
+from tests.unit.deployments import updating, world
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, Partner, charged, so_far
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    WHOLE,
+    again,
+    bids_in,
+    reports,
+    running,
+    silent_for,
+    steps,
+    submitted,
+    take_work,
+)
+from tests.unit.node.other_site import Other
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+@pytest.fixture
+def release(machine):
+    return CHANGING
+
+
+@pytest.fixture
+def lab(here, there):
+    return Partner(here.node, there.other)
+
+
+def tells(there, deployment, *spans, **more):
+    metered = [["one~1", number, start, end] for number, (start, end) in enumerate(spans)]
+    reports(there, deployment, there.report(deployment.pk, Metered=metered, **more))
+
+
+def under(contract):
+    return {"contracts": {"c": {"did": contract.did}}}
+
+
+def refused(here, **root):
+    with pytest.raises(Refusal) as caught:
+        submitted(here, **root)
+    return caught.value
+
+
+def test_it_counts_the_reported_spans_at_the_price_of_its_own_copy_of_the_bid(machine, here, there):
+    there.price = "0.36"
+    deployment, begin = running(here, there), second(timezone.now())
+    there.price = "100"
+    machine.passes(3 * HOUR)
+    tells(there, deployment, (begin, begin + HOUR), (begin + 2 * HOUR, None))
+    assert so_far(given=False, owner=here.root) == (2 * HOUR, "0.72 EUR")
+    assert set(Charge.objects.values_list("person", flat=True)) == {
+        person_key(here.root.did, there.other.did)
+    }
+
+
+def test_rates_cannot_charge_more_than_the_price_that_the_bid_has_shown(machine, here, there):
+    there.price, there.terms = "0.36", {"rates": {"amount": "0", "currency": "EUR", "core": "500"}}
+    running(here, there)
+    machine.passes(HOUR)
+    assert so_far() == (HOUR, "0.36 EUR")
+
+
+@pytest.mark.parametrize("spans", [[(-DAY, DAY)], [(0, HOUR)] * 50, [(0, HOUR), (0, None)], [(0, None)] * 3])
+def test_a_provider_cannot_report_more_time_than_has_passed(machine, here, there, spans):
+    deployment, begin = running(here, there), second(timezone.now())
+    machine.passes(HOUR)
+    tells(there, deployment, *((begin + start, end and begin + end) for start, end in spans))
+    assert HOUR <= so_far()[0] <= HOUR + 120
+
+
+def test_a_provider_cannot_fill_the_table_with_spans(machine, here, there):
+    tells(there, running(here, there), *[(second(timezone.now()),) * 2] * 5_000)
+    assert Charge.objects.count() == 100
+
+
+def test_an_instance_that_it_has_not_placed_costs_nothing(machine, here, there):
+    deployment = running(here, there)
+    Charge.objects.all().delete()
+    reports(
+        there, deployment, there.report(deployment.pk, Metered=[["one~7", 0, 5, None], ["other~1", 0, 5, 9]])
+    )
+    assert not Charge.objects.exists()
+
+
+def test_a_lost_site_is_counted_until_it_is_given_up_and_then_as_it_reports(machine, here, there):
+    deployment, begin = running(here, there, spec={"failure_recovery": "redeploy"}), second(timezone.now())
+    machine.passes(100)
+    silent_for(timedelta(seconds=100))
+    machine.passes(HOUR)
+    assert so_far()[0] == 100
+    tells(there, deployment, (begin, begin + 23))
+    assert so_far()[0] == 23
+
+
+@pytest.mark.parametrize("release", [WHOLE])
+def test_a_site_of_an_earlier_release_is_counted_from_its_starts_and_ends(machine, here, there):
+    there.price = "0.36"
+    deployment = running(here, there)
+    machine.passes(2 * HOUR)
+    report = there.report(deployment.pk)
+    ended = (timezone.now() - timedelta(hours=1)).isoformat()
+    report["Allocations"][0] |= {"status": "failed", "ended_at": ended}
+    reports(there, deployment, report)
+    assert so_far() == (HOUR, "0.36 EUR")
+
+
+def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):
+    there.terms = {"rates": {"amount": "0", "currency": "EUR", "volume": "0.03"}}
+    said = "volumes on there cost 0.03 EUR per GiB-month, until they are deleted"
+    planned = plan(owner=here.root, node=here.node, ensemble=world.ensemble({"one": world.allocation()}))
+    assert said in [one.message for one in planned.warnings]
+    assert running(here, there).events.filter(text=said).exists()
+    far = Node.known.get(site=there.other.did)
+    Volume.objects.create(
+        node=far, owner=here.root, name="data", stored_as="data.0123456789abcdef", used_bytes=1
+    )
+    volumes_meter(timezone.now())
+    machine.passes(10 * DAY)
+    assert so_far(kind="volume", owner=here.root, name="data")[1] == "0.01 EUR"
+
+
+@pytest.mark.parametrize("told", [True, False])
+def test_a_persons_name_goes_only_to_a_site_that_is_to_get_names(machine, here, there, told):
+    Peer.objects.update(gets_names=told)
+    running(here, there)
+    assert there.committed.get("PersonName") == ("root" if told else None)
+
+
+def test_work_under_a_contract_goes_to_its_provider_at_its_price(machine, here, there, lab):
+    take_work(here)
+    contract = lab.contract(provides=True)
+    there.price, there.terms = "50", {"contract": contract.did}
+    deployment = running(here, there, **under(contract))
+    assert (Allocation.objects.get().contract, total_of(deployment).words) == (contract, "0.60 EUR an hour")
+    machine.passes(HOUR)
+    assert so_far() == (HOUR, "0.6 EUR")
+
+
+def test_a_bid_without_the_contract_does_not_count(machine, here, there, lab):
+    deployment = submitted(here, **under(lab.contract(provides=True)))
+    bids_in(deployment)
+    assert again(deployment).status == states.FAILED
+    assert "its bid is not under a contract that the ensemble names" in str(deployment.reasons)
+
+
+def test_a_site_without_a_contract_is_not_asked(machine, here, there):
+    deployment = submitted(here, **under(Partner(here.node, Other(name="third")).contract(provides=True)))
+    assert (
+        "none is with this site" in BidRequest.objects.get(deployment=deployment).unanswered[there.other.did]
+    )
+
+
+def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_it(machine, here, there, lab):
+    lab.sends(proposal := lab.proposal(provides=True))
+    ended, small = (
+        lab.contract(provides=True),
+        lab.contract(provides=True, resource_configuration={"cpu": {"cores": 0.25}}),
+    )
+    contracts.contract_terminate(ended.did, timezone.now())
+    later = timezone.now() + timedelta(days=1)
+    early = lab.contract(provides=True, duration={"start_date": later, "end_date": later + timedelta(days=1)})
+    cases = {
+        "contract_unsigned": under(Contract(did=proposal.contract_did)),
+        "contract_ended": under(ended),
+        "contract_not_begun": under(early),
+        "contract_used_up": under(small),
+        "contract_foreign": under(lab.contract()),
+        "contract_unsupported": {"contracts": {"c": {"did": small.did, "host": "did:key:zThird"}}},
+    }
+    assert [refused(here, **root).code for root in cases.values()] == list(cases)
+    assert refused(here, **under(Contract(did="did:key:z"))).code == "contract_foreign"
+    assert not Deployment.objects.exists()
+    tree = world.ensemble({"one": world.allocation()}, **under(ended))
+    assert "ended on" in plan(owner=here.root, node=here.node, ensemble=tree, own_site=True).trial.forbidden
+
+
+def test_work_is_told_of_a_notice_and_comes_home_at_the_end(machine, here, there, lab):
+    take_work(here)
+    contract = lab.contract(provides=True, notice_s=10)
+    there.terms = {"contract": contract.did}
+    deployment = running(here, there, **under(contract))
+    contracts.contract_terminate(contract.did, timezone.now())
+    assert deployment.events.filter(text__contains="then its work moves or stops", untold=True).exists()
+    machine.passes(10)
+    there.states, there.status, there.lapsed = {"one": "terminated"}, states.FAILED, True
+    there.refuses["request"] = Refusal("declined", "the contract has ended")
+    reports(there, deployment)
+    deployment_advance(deployment.pk)
+    steps(deployment)
+    bids_in(deployment)
+    assert deployment.allocations.get().node == here.node
+
+
+@pytest.mark.parametrize(("minutes", "bids"), [(15, False), (16, True)])
+def test_work_does_not_come_home_just_before_its_next_contract_begins(
+    machine, here, there, lab, minutes, bids
+):
+    start = timezone.now() + timedelta(minutes=minutes)
+    following = lab.contract(
+        provides=True, duration={"start_date": start, "end_date": start + timedelta(days=9)}
+    )
+    assert (Cover.of(here.root, [following.did], timezone.now()).elsewhere is None) is bids
+
+
+def test_a_compose_file_names_its_contracts_below_x_dms():
+    text = "x-dms: {contracts: {main: {did: 'did:contract:ab'}}}\nservices: {web: {image: nginx}}"
+    assert translate(text).ensemble.contracts["main"].did == "did:contract:ab"
+
+
+def test_a_copy_is_sent_again_until_it_has_arrived(machine, here, there, lab):
+    contract = lab.contract(provides=True, notice_s=10 * DAY)
+    contracts.contract_terminate(contract.did, timezone.now())
+    there.other.answer, there.other.failures = lambda envelope: {}, [Unreachable("connect", "nobody listens")]
+    with pytest.raises(Unreachable):
+        papers_tell(Peer.objects.get())
+    assert (sites_to_tell(timezone.now()), "nobody listens" in Contract.objects.get().trouble) == (
+        {lab.did},
+        True,
+    )
+    papers_tell(Peer.objects.get())
+    assert there.other.seen[-1].payload()["Contract"] == Contract.objects.get().document
+    assert (sites_to_tell(timezone.now()), Contract.objects.get().untold) == (set(), False)
+
+
+def spends(who, hours, **more):
+    start = timezone.now() - timedelta(hours=hours)
+    charged("did:key:zLab", start, int(hours * HOUR), **{"given": False, "owner": who} | more).save()
+    budgets.budgets_warn(timezone.now())
+    return list(Notice.objects.filter(kind="budget").order_by("pk").values_list("to__name", "title"))
+
+
+def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine, here, there):
+    budgets.budget_set(here.root, Money.parse("10 EUR"))
+    assert spends(here.root, 7.9) == spends(here.root, 50, currency="USD") == spends(here.person, 50) == []
+    assert spends(here.root, 0.1) == spends(here.root, 1) == [("root", "The budget of root is 80 % spent")]
+    waiting = submitted(here)
+    assert spends(here.root, 1)[1:] == [("root", "The budget of root is used up")]
+    assert refused(here).detail == "the budget is used up: root has spent 10.00 EUR of 10.00 EUR this month"
+    bids_in(waiting)
+    assert (again(waiting).status, "commit" in there.told) == (states.FAILED, False)
+    world.submit(here.node, here.root, world.ensemble({"one": world.allocation()}), machines=Machines.OWN)
+    machine.goes_to(2027, 4, 1)
+    assert submitted(here)
+
+
+def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine, here, there):
+    deployment = running(here, there)
+    budgets.budget_set(here.root, Money.parse("0 EUR"))
+
+    def change(cores):
+        one = world.allocation("service")
+        one["resources"]["cpu"]["cores"] = cores
+        ensemble, text = world.parse_or_refuse(
+            {"allocations": {"one": one}, "nodes": {"n": {"allocations": ["one"]}}}
+        )
+        return change_apply(
+            change_of(again(deployment), here.root, ensemble, source=text), now=timezone.now()
+        )
+
+    with pytest.raises(Refusal, match="the budget is used up"):
+        change(1)
+    assert again(deployment).status == states.RUNNING
+    assert change(0.25)
+
+
+def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
+    team = Team.objects.create(organisation=Organisation.objects.create(name="uni"), name="optics")
+    for who in (here.root, here.person):
+        TeamMembership.objects.create(team=team, identity=who, role=Role.objects.get(name="deployer"))
+    budgets.budget_set(team, Money.parse("2 EUR"))
+    assert {name for name, _ in spends(here.person, 2, team=team)} == {"root", "person"}
+    tree = world.ensemble({"one": world.allocation()})
+    with pytest.raises(Refusal, match="uni/optics has spent"):
+        world.submit(here.node, here.root, tree, team=team)
+    assert world.submit(here.node, here.root, tree)
+
+
+def test_with_a_used_up_budget_no_version_takes_work_to_another_site(machine, here, there):
+    take_work(here)
+
+    def version(peer):
+        tree = {"allocations": {"one": world.allocation("service")}, "nodes": {"n": {"allocations": ["one"]}}}
+        tree["nodes"]["n"]["peer"] = peer
+        return tree
+
+    row = world.submit(here.node, here.root, version(here.node.peer_id))
+    updating.played(row)
+    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    updating.changed(row, version(there.peer_id))
+    machine.passes(1)
+    updating.played(row)
+    bids_in(row)
+    updating.played(row)
+    update = row.updates.get()
+    assert (update.state, "commit" in there.told) == (
+        "undone",
+        False,
+    ) and "budget is used up" in update.reason

@@ -1,0 +1,271 @@
+"""Statements: drawn up by the provider, checked by the requestor, signed by both, and kept for ever."""
+
+from __future__ import annotations
+
+import json
+from decimal import Decimal
+
+import pytest
+from django.utils import timezone
+
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.retention import sweep
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import root_add
+from deployments.billing.cost.behaviors.costs import cost_list
+from deployments.billing.cost.messages import CostsRequest
+from deployments.billing.cost.rules.amounts import ChargeKind
+from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.spans import moment, month_of, second
+from deployments.billing.cost.rules.statement import LINES_MAX, Body, Counted, Key, Line, SignedStatement
+from deployments.billing.cost.services import statements
+from deployments.models import AllocationSample, Charge, Part, Statement
+from dmsweb.cli.cost.statement import verify
+from node.actors.registry import Call
+from node.models import Peer
+from node.peers.services.peers import peer_seen
+from tests.unit.deployments import world
+from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, Partner, charged
+from tests.unit.node.other_site import Other
+
+pytestmark = pytest.mark.django_db
+MARCH = month_of(second(BEGIN))
+
+
+def refused(act, *args):
+    with pytest.raises(Refusal) as caught:
+        act(*args)
+    return caught.value
+
+
+@pytest.fixture
+def claim(lab, machine):
+    """This site's claim for March: 2 EUR for `web`, and 3 EUR for `db`."""
+    Charge.objects.bulk_create(
+        [charged(lab.did, BEGIN, 2 * HOUR), charged(lab.did, BEGIN, 3 * HOUR, name="db")]
+    )
+    machine.goes_to(2027, 4, 1, 1)
+    return lab.claim()
+
+
+def claimed(lab, period=MARCH, **hours):
+    """Return the other site's claim against this one, at 1 EUR an hour."""
+    keys = {name: Key(ChargeKind.WORK, "", "EUR", subject=name) for name in hours}
+    lines = [
+        Line.claimed(Counted(keys[name], n * HOUR, Decimal(n), (name, "", ""))) for name, n in hours.items()
+    ]
+    body = Body(
+        provider=lab.did,
+        requestor=lab.node.identity.did,
+        start=moment(period.start),
+        end=moment(period.end),
+        grouping="deployment",
+        lines=lines,
+    )
+    return SignedStatement.of(body).signed(lab.other.key)
+
+
+def month(node, **asked):
+    root_add(node.identity.did)
+    return cost_list(Call(node.identity, node, timezone.now()), CostsRequest(month="2027-03", **asked))
+
+
+def test_both_sites_sign_the_month_after_its_end(lab, machine):
+    charged(lab.did, BEGIN, 30 * DAY, "0.10").save()
+    machine.goes_to(2027, 3, 31, 23, 59)
+    assert lab.claim() is None
+    machine.goes_to(2027, 4, 1, 0, 2)
+    row = lab.signs(lab.claim())
+    row.paper.verify()
+    # 21.5 days of the 30 lie in March.
+    assert (row.paper.complete, row.standing, row.untold) == (True, "unpaid", True)
+    assert (row.seconds, row.totals, row.differences) == (
+        516 * HOUR,
+        [{"amount": "51.60", "currency": "EUR"}],
+        0,
+    )
+
+
+def test_a_difference_is_shown_with_its_lines_and_the_smaller_amount_counts(node, lab, claim):
+    row = lab.signs(claim, web=(HOUR, "1"), db=(4 * HOUR, "4"))
+    assert (row.differences, row.totals[0]["amount"]) == (2, "4.00")
+    assert {one.name: one.settled.amount for one in row.paper.statement.lines} == {
+        "web": "1",
+        "db": "3.00000000",
+    }
+    (site,) = month(node).sites
+    assert (site.given.amounts[0].amount, site.balance[0].amount, site.signed) == ("4.00", "4.00", True)
+
+
+def test_a_requestor_signs_no_more_than_its_own_meter_has(lab, machine):
+    for name, hours in (("web", 2), ("forgotten", 5)):
+        charged(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="ada").save()
+    machine.goes_to(2027, 4, 1, 1)
+    lab.sends(claimed(lab, web=3, invented=100))
+    row = Statement.objects.get()
+    assert (row.standing, row.totals[0]["amount"], row.differences) == ("unsigned", "2.00", 3)
+    assert "ada" not in json.dumps(row.document)
+    lab.sends(row.paper.signed(lab.other.key))
+    assert Statement.objects.values_list("standing", "untold").get() == ("unpaid", False)
+
+
+def test_a_requestor_waits_for_the_end_of_the_period_and_for_its_reports(node, lab, machine):
+    assert refused(lab.sends, claimed(lab, web=1)).code == "statement_early"
+    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    Part.objects.create(deployment=deployment, site=lab.did, epoch=1, heard_at=timezone.now())
+    machine.goes_to(2027, 4, 1, 1)
+    assert refused(lab.sends, claimed(lab, web=1)).code == "statement_early"
+    Part.objects.update(heard_at=timezone.now())
+    lab.sends(claimed(lab, web=1))
+
+
+def test_a_provider_waits_until_it_has_seen_what_ran_at_the_end(lab, machine):
+    guest = lab.guest("web")
+    guest.run("web")
+    machine.passes(HOUR)
+    statements.statement_close(Peer.objects.get(), timezone.now())
+    lab.is_heard()
+    statements.statements_look(timezone.now())
+    assert Statement.objects.get().standing == "due"
+    machine.passes(10)
+    AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
+    statements.statements_look(timezone.now())
+    assert lab.signs(Statement.objects.get()).standing == "nothing_due"
+    machine.goes_to(2027, 4, 1, 1)
+    rest = lab.signs(lab.claim())
+    assert (rest.start, rest.seconds) == (second(BEGIN) + HOUR, 515 * HOUR)
+
+
+def test_nothing_is_drawn_up_by_a_clock_that_no_site_has_confirmed(lab, machine):
+    charged(lab.did, BEGIN, HOUR).save()
+    lab.is_heard()
+    machine.is_off_by(100 * DAY)
+    statements.statements_look(timezone.now())
+    assert not Statement.objects.exists()
+
+
+def test_a_site_of_an_earlier_release_gets_no_statement(lab, machine):
+    charged(lab.did, BEGIN, HOUR).save()
+    Peer.objects.update(version="0.2.0")
+    machine.passes(40 * DAY)
+    assert lab.claim() is None
+    assert refused(statements.statement_close, Peer.objects.get(), timezone.now()).code == "earlier_release"
+
+
+def test_an_altered_statement_is_refused_by_name(lab, claim):
+    body = claim.paper.statement
+    fewer = body.model_copy(update={"lines": body.lines[:1]}).checked({})
+    cheaper = body.checked({one.key: Counted(one.key, HOUR, Decimal(9)) for one in body.lines})
+    cheaper.totals[0].amount = "0.01"
+    changed = SignedStatement.of(body.checked({})).signed(lab.other.key)
+    changed.statement.requestor_name = "somebody"
+    for paper in (*(SignedStatement.of(one).signed(lab.other.key) for one in (fewer, cheaper)), changed):
+        assert refused(lab.sends, paper).code == "statement_altered"
+    assert Statement.objects.get().paper == claim.paper
+
+
+def test_a_forged_statement_is_refused_by_name(lab, claim):
+    answer = SignedStatement.of(claim.paper.statement.checked({}))
+    ours_reused = answer.signed(lab.other.key).model_copy(deep=True)
+    ours_reused.signatures += claim.paper.signatures
+    twice = claimed(lab, web=1).statement
+    twice.lines += twice.lines
+    for paper in (
+        answer,
+        answer.signed(PrivateKey.generate()),
+        ours_reused,
+        SignedStatement.of(twice).signed(lab.other.key),
+        claimed(lab, MARCH._replace(end=MARCH.end + 1), web=1),
+        claimed(lab, web=1).with_act(lab.other.key, Deed.PAY, timezone.now(), "early"),
+    ):
+        assert refused(lab.sends, paper).code == "statement_forged"
+
+
+def test_a_replayed_statement_is_refused_by_name(node, lab, machine):
+    machine.goes_to(2027, 4, 1, 1)
+    first = claimed(lab, web=1)
+    lab.sends(first)
+    signed = Statement.objects.get().paper.signed(lab.other.key)
+    lab.sends(signed)
+    for paper in (first, claimed(lab, web=2), claimed(lab, MARCH._replace(start=MARCH.end - DAY), web=1)):
+        assert refused(lab.sends, paper).code == "statement_replayed"
+    assert refused(Partner(node, Other(name="third")).sends, signed).code == "statement_replayed"
+    assert Statement.objects.get().paper == signed
+
+
+def test_a_provider_that_was_restored_takes_the_statement_that_it_had_signed(lab, claim, machine):
+    signed = lab.signs(claim).paper
+    Statement.objects.all().delete()
+    Charge.objects.filter(name="db").delete()
+    assert lab.claim().paper.digest != signed.digest
+    lab.sends(signed)
+    assert Statement.objects.get().paper == signed
+
+
+@pytest.mark.parametrize("marked_here", [True, False])
+def test_one_site_marks_it_as_paid_and_the_other_confirms(lab, claim, marked_here):
+    now = timezone.now()
+    assert "not signed" in refused(statements.statement_pay, claim.pk, "early", now).detail
+    row = lab.signs(claim)
+    assert "nothing to confirm" in refused(statements.statement_pay, row.pk, None, now).detail
+    if marked_here:
+        assert statements.statement_pay(row.pk, "=1+1", now).standing == "marked"
+        assert "lab has to confirm" in refused(statements.statement_pay, row.pk, None, now).detail
+        lab.does(row, Deed.CONFIRM)
+    else:
+        lab.does(row, Deed.PAY, "=1+1")
+        statements.statement_pay(row.pk, None, now)
+    paper = Statement.objects.get().paper
+    assert (paper.standing, paper.act(Deed.PAY).reference) == ("paid", "=1+1")
+
+
+def test_a_signed_statement_outlives_the_meter_and_is_verified_without_a_site(
+    node, lab, claim, machine, tmp_path, capsys
+):
+    lab.signs(claim)
+    machine.passes(NUMBERS.charges_kept_s + 40 * DAY)
+    sweep(timezone.now())
+    assert (Charge.objects.count(), month(node).sites[0].given.amounts[0].amount) == (0, "5.00")
+    file, text = tmp_path / "statement.json", json.dumps(Statement.objects.get().document)
+
+    def verified(content):
+        file.write_text(content)
+        verify.main([str(file), "--home", str(tmp_path / "none")], standalone_mode=False)
+
+    verified(text)
+    assert "due: 5.00 EUR; unpaid" in capsys.readouterr().out
+    assert refused(verified, text.replace('"5.00"', '"0.50"')).code == "statement_altered"
+    assert refused(verified, json.dumps(claim.document)).code == "statement_unsigned"
+    assert [refused(verified, one).code for one in ("", "[]", text[:-9])] == ["invalid_statement"] * 3
+
+
+def test_the_largest_statement_fits_into_a_message(lab, machine):
+    def lines(side):
+        for number in range(LINES_MAX):
+            key = Key(
+                ChargeKind.VOLUME,
+                "did:contract:" + "c" * 64,
+                "EUR",
+                "p" * 16,
+                "m" * 52,
+                f"{side}{number:0127}",
+            )
+            yield Counted(key, 2**40, Decimal("123456.12345678"), ("名" * 60, "名" * 60, "名" * 60))
+
+    body = claimed(lab).statement.model_copy(update={"lines": list(map(Line.claimed, lines("a")))})
+    whole = body.checked({one.key: one for one in (*lines("a"), *lines("b"))})
+    # An envelope has its payload in base64.
+    size = len(
+        json.dumps(SignedStatement.of(whole).wire(), ensure_ascii=False, separators=(",", ":")).encode()
+    )
+    assert size * 4 / 3 < NUMBERS.envelope_max_bytes
+
+
+def test_a_site_counts_as_heard_again_after_the_clock_was_set_back(lab, machine):
+    charged(lab.did, BEGIN, HOUR).save()
+    for wrong in (400 * DAY, 30 * DAY):
+        machine.is_off_by(wrong)
+        peer_seen(Peer.objects.get())
+    statements.statements_look(timezone.now())
+    assert Statement.objects.get().standing == "unsigned"

@@ -1,0 +1,54 @@
+"""The typed values of an allocation's row, and what fills them for rows of earlier releases."""
+
+from __future__ import annotations
+
+from importlib import import_module
+
+import pytest
+from django.apps import apps
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.health import specs_of
+from deployments.models import Allocation
+from deployments.removal import tombstone
+from deployments.rules.ports import PortBinding
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+MIGRATION = import_module("deployments.migrations.0052_columns_from_spec")
+DOCKER = {"type": "docker", "image": "busybox:1"}
+CHECK = {"type": "command", "exec": ["true"]}
+
+
+@pytest.fixture
+def row() -> Allocation:
+    node = world.make_node()
+    tree = world.ensemble(
+        {"one": world.allocation("task", max_runtime="1h", executor="docker", execution=DOCKER)}
+    )
+    tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
+    deployment = world.submit(node, world.make_owner(), tree)
+    deployment_advance(deployment.pk)
+    return deployment.allocations.get()
+
+
+def test_the_spec_holds_only_the_workload(row: Allocation) -> None:
+    assert row.spec == row.deployment.ensemble["V1"]["allocations"]["one"]
+    assert (row.declared.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
+    assert row.lasts_s is not None and row.lasts_s >= 3600
+    assert row.bindings == (PortBinding(row.ports[0]["public"], 80),)
+
+
+def test_an_upgrade_keeps_what_a_node_had_added_to_the_spec(row: Allocation) -> None:
+    before = row.spec | {"granted": row.granted, "image_healthcheck": CHECK, "lasts_s": 7.0}
+    Allocation.objects.update(spec=before, granted={}, lasts_s=None)
+    MIGRATION.split(apps, None)
+    after = Allocation.objects.get()
+    assert (after.spec, after.resources, after.lasts_s) == (row.spec, row.resources, 7.0)
+    assert specs_of([row.pk])[row.pk].exec == ("true",)
+    MIGRATION.join(apps, None)
+    assert Allocation.objects.get().spec == before
+
+
+def test_a_tombstone_names_the_image(row: Allocation) -> None:
+    assert tombstone(row, "").image == "busybox:1"

@@ -1,0 +1,171 @@
+"""`wait_for` orders starts, restarts, updates, one-offs and stops by the condition of each dependency."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.run.rules import needed_by
+from deployments.lifecycle.run.services import _demand_ready
+from deployments.models import Allocation, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.rules import states
+from deployments.rules.versions import outline
+from deployments.services.stop import stop_ask
+from deployments.spec.ensemble.document import allocation_document
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.parts import for_release
+from deployments.spec.translate import translate
+from tests.support import reports
+from tests.unit.deployments import world
+from tests.unit.deployments.engine.test_updating import Shop
+from tests.unit.deployments.updating import service
+
+CHECK = {"type": "command", "exec": ["true"], "on_unhealthy": "keep"}
+
+
+def cluster() -> Deployment:
+    """Return a deployment whose `db` has started, and needs `setup` to get healthy."""
+    tree = {
+        "db": world.allocation("service", healthcheck=CHECK),
+        "setup": world.allocation("service", wait_for={"db": "started"}),
+        "web": world.allocation("service", wait_for={"db": "healthy"}),
+        "proxy": world.allocation("service", wait_for={"web": "started"}),
+    }
+    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(tree))
+    assert started(deployment) == {"db"}
+    return deployment
+
+
+def started(deployment: Deployment) -> set[str]:
+    """Take one step, start all that is asked for, and return its names."""
+    deployment_advance(deployment.pk)
+    rows = deployment.allocations.filter(status="pending").exclude(execution_id="")
+    return {row.name for row in rows if world.started(row)}
+
+
+def running() -> Deployment:
+    deployment = cluster()
+    Allocation.objects.filter(name="db").update(health="healthy")
+    assert (started(deployment), started(deployment)) == ({"setup", "web"}, {"proxy"})
+    return deployment
+
+
+def due(deployment: Deployment) -> set[str]:
+    return {row.name for row in deployment.allocations.all() if reports.due(row.pk)}
+
+
+@pytest.mark.django_db
+def test_each_allocation_starts_when_its_own_condition_holds() -> None:
+    deployment = cluster()
+    assert (started(deployment), started(deployment)) == ({"setup"}, set())
+    Allocation.objects.filter(name="db").update(health="healthy")
+    assert (started(deployment), started(deployment)) == ({"web"}, {"proxy"})
+    assert deployment_advance(deployment.pk) == states.RUNNING
+
+
+@pytest.mark.django_db
+def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
+    deployment = running()
+    for row in deployment.allocations.all():
+        world.ended(row, "engine_restarted", 255)
+    assert due(deployment) == {"db"}
+    world.started(deployment.allocations.get(name="db"))
+    assert due(deployment) == {"setup"}
+    world.started(deployment.allocations.get(name="setup"))
+    Allocation.objects.filter(name="db").update(health="healthy")
+    assert due(deployment) == {"web"}
+
+
+@pytest.mark.django_db
+def test_an_allocation_stops_after_those_that_wait_for_it() -> None:
+    deployment = running()
+    stop_ask(deployment, "asked for")
+    deployment_advance(deployment.pk)
+    turns = []
+    while rows := [row for row in deployment.allocations.all() if reports.due(row.pk)]:
+        turns.append({row.name for row in rows})
+        for row in rows:
+            world.ended(row, "stopped")
+    assert turns == [{"setup", "proxy"}, {"web"}, {"db"}]
+
+
+@pytest.mark.django_db
+def test_an_update_starts_what_an_unhealthy_successor_needs() -> None:
+    def version(number: int) -> dict[str, dict[str, Any]]:
+        return {
+            "db": service(number, healthcheck=CHECK if number > 1 else None),
+            "setup": service(number, wait_for={"db": "started"}),
+            "web": service(number, wait_for={"db": "healthy"}),
+        }
+
+    shop = Shop(**version(1))
+    shop.apply(**version(2))
+    assert shop.running() == "db:1 db:2 setup:1 setup:2 web:1"
+
+
+@pytest.mark.django_db
+def test_a_one_off_needs_only_the_conditions_of_its_service() -> None:
+    deployment = cluster()
+    ensemble, rows = world.parse_or_refuse(deployment.ensemble)[0], list(deployment.allocations.all())
+    _demand_ready("setup", needed_by(ensemble, ensemble.allocations["setup"]), rows)
+    with pytest.raises(Refusal, match=r"here\.db, which is not ready"):
+        _demand_ready("web", needed_by(ensemble, ensemble.allocations["web"]), rows)
+
+
+@pytest.mark.parametrize(
+    ("given", "path", "said"),
+    [
+        ({"db": "up"}, "wait_for.db", "must be one of started, healthy, completed"),
+        ({"db": None}, "wait_for.db", "needs `db`"),
+        ({"bd": "started"}, "wait_for.bd", "no allocation 'bd'"),
+        ({"db": "completed"}, "wait_for.db", "waits for the end of db"),
+        (["db"], "wait_for", "must be a map"),
+    ],
+)
+def test_a_wrong_condition_is_named_with_its_place(given: object, path: str, said: str) -> None:
+    tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation(wait_for=given)})
+    (error,) = parse(json.dumps(tree)).errors
+    assert (error.path, said in error.message) == (f"allocations.web.{path}", True), error
+
+
+@pytest.mark.parametrize(
+    "member",
+    ["depends_on: [db]", "links: ['db:sql']", "volumes_from: ['db:ro']"]
+    + [f"{key}: 'service:db'" for key in ("network_mode", "ipc", "pid")],
+)
+def test_a_member_that_uses_another_service_waits_for_the_start_of_its_copies(member: str) -> None:
+    done = translate(f"services:\n  db: {{image: a, scale: 2, profiles: [p]}}\n  web: {{image: a, {member}}}")
+    assert done.ensemble is not None, done.errors
+    assert done.ensemble.allocations["web"].wait_for == {"db-1": "started", "db-2": "started"}
+
+
+@pytest.mark.parametrize(
+    ("db", "condition", "later"),
+    [
+        ("", "started", False),
+        ("healthcheck: {test: x}", "healthy", False),
+        ("healthcheck: {test: x}", "started", True),
+    ],
+)
+def test_an_earlier_release_is_asked_unless_it_would_wait_longer(
+    db: str, condition: str, later: bool
+) -> None:
+    web = f"{{image: a, depends_on: {{db: {{condition: service_{condition}}}}}}}"
+    ensemble = translate(f"services:\n  db: {{image: a, {db}}}\n  web: {web}").ensemble
+    assert ensemble is not None
+    assert ("wait_for" in Requested.of(ensemble).later_features) == later
+    earlier = allocation_document(for_release(ensemble, "0.2.0").allocations["web"])
+    assert (earlier["depends_on"], "wait_for" in earlier) == (["db"], False)
+
+
+def test_a_condition_replaces_no_instance() -> None:
+    def hash_with(**more: Any) -> str:
+        tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation("service", **more)})
+        return outline(world.parse_or_refuse(tree)[0])["web"].hash
+
+    assert hash_with(depends_on=["db"]) == hash_with(wait_for={"db": "started"})

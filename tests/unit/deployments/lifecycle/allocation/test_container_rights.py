@@ -1,0 +1,143 @@
+"""Which containers get Docker's default rights, who is told of the tight set, and how long each set lasts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.given import read_given
+from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, Rights
+from deployments.lifecycle.rights.services import rights_placed
+from deployments.models import Allocation, Bid, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.signed import Terms
+from deployments.placement.plan.services import plan
+from deployments.remote.services.received_requests import request_answer
+from deployments.selectors import warnings_of
+from deployments.submit import warnings_before
+from node.capability.rules import preferences
+from node.models import Allowance, Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import played_site, updating, world
+from tests.unit.node.doorway import House
+from workers.runner.request import order_for
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def tree(**options: Any) -> dict[str, Any]:
+    execution = {"type": "docker", "image": "x:1"} | options
+    return world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+
+
+def tightened(node: Node) -> Node:
+    node.preferences = {"container_rights": "tight"}
+    node.save()
+    return node
+
+
+def placed(node: Node, owner: Identity) -> Deployment:
+    deployment = world.submit(node, owner, tree())
+    deployment_advance(deployment.pk)
+    return Deployment.objects.get(pk=deployment.pk)
+
+
+def starts_with_default(deployment: Deployment) -> bool:
+    return order_for(deployment.allocations.get(), make_folders=False).default_rights
+
+
+def told(node: Node, owner: Identity, deployment: Deployment) -> list[list[str]]:
+    """Return the hints of the plan, of the answer to a submission, and of the placed deployment."""
+    before = warnings_before(owner, read_given(tree()))
+    found = (plan(owner=owner, node=node, ensemble=tree()).warnings, before, warnings_of(deployment))
+    return [[one.hint.partition("to run: ")[2] for one in warnings] for warnings in found]
+
+
+def test_people_of_the_site_get_default_rights_without_a_warning() -> None:
+    node, owner = world.make_node(), world.make_owner()
+    deployment = placed(node, owner)
+    assert starts_with_default(deployment)
+    assert told(node, owner, deployment) == [[], [], []]
+
+
+def test_a_tight_node_names_the_allowance_before_and_after_the_placement() -> None:
+    node, owner = tightened(world.make_node()), world.make_owner()
+    deployment = placed(node, owner)
+    assert not starts_with_default(deployment)
+    assert told(node, owner, deployment) == [["./dms allow default_rights --for alice"]] * 3
+
+
+def test_a_changed_preference_leaves_placed_instances_alone() -> None:
+    node, owner = world.make_node(), world.make_owner()
+    deployment = placed(node, owner)
+    tightened(node)
+    assert starts_with_default(deployment)
+
+
+def test_a_withdrawn_allowance_ends_at_the_next_start() -> None:
+    node, owner = tightened(world.make_node()), world.make_owner()
+    given = Allowance.objects.create(node=node, allowance="default_rights", person=owner)
+    deployment = placed(node, owner)
+    assert starts_with_default(deployment)
+    given.delete()
+    assert not starts_with_default(deployment)
+    assert "default_rights is withdrawn" in deployment.allocations.get().notices
+
+
+def test_a_deployment_of_an_earlier_release_stays_tight_until_its_next_version() -> None:
+    node = world.make_node()
+    deployment = placed(node, world.make_owner())
+    updating.played(deployment)
+    Allocation.objects.update(rights=Rights.EARLIER)
+    assert not starts_with_default(deployment)
+    deployment.refresh_from_db()
+    deployment.attempt += 1  # a round that replaces a lost instance
+    assert rights_placed(deployment, [node]) == {node: Rights.EARLIER}
+    deployment.refresh_from_db()
+    updating.changed(deployment, tree(image="x:2"))
+    updating.played(deployment)
+    assert starts_with_default(deployment)
+
+
+def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None:
+    node, site = world.make_node(), world.make_owner("other")
+    site.kind = Identity.Kind.NODE
+    site.save()
+    requested = Requested.of(world.parse_or_refuse(tree())[0])
+    request_answer(site, requested.document("ab" * 32, 1), timezone.now())
+    Allowance.objects.create(node=node, allowance="default_rights")
+    request_answer(site, requested.document("ab" * 32, 2), timezone.now())
+    bids = Bid.objects.order_by("pk")
+    assert [Terms.parse(row.bid["Terms"]).default_rights for row in bids] == [False, True]
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("promised", [False, True])
+def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
+    here: House, there: played_site.Provider, promised: bool
+) -> None:
+    there.default_rights = promised
+    assert MAY_BE_TIGHT in warnings_before(here.root, read_given(tree()))
+    planned = plan(owner=here.root, node=here.node, ensemble=tree()).warnings
+    deployment = placed(here.node, here.root)
+    played_site.bids_in(deployment)
+    deployment.refresh_from_db()
+    assert deployment.allocations.get().node.site
+    assert warnings_of(deployment) == planned
+    commands = [one.hint.partition("to run: ")[2] for one in planned]
+    assert commands == ([] if promised else ["./dms allow default_rights --for everybody"])
+
+
+@pytest.mark.parametrize("value", ["loose", True, ["tight"]])
+def test_the_preference_takes_only_the_names_of_the_sets(value: object) -> None:
+    found, (reason,) = preferences.read({"container_rights": value})
+    assert (found, reason.message) == ({}, "write default or tight")

@@ -1,0 +1,120 @@
+"""GPUs that nobody uses: a notice after an hour, and the end that the node's owner wants, if there is one."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.idle import Idle, Step, Told, idle, step
+from deployments.lifecycle.allocation.services.idle import idle_gpus
+from deployments.models import Allocation, AllocationSample, DeploymentEvent
+from node.models import Node
+from tests.unit.deployments import world
+
+NOW = timezone.now()
+MINUTE = timedelta(minutes=1)
+
+
+def looks(*loads: float | None) -> list[tuple[datetime, list[dict[str, float | None]]]]:
+    return [(NOW + MINUTE * number, [{"busy_percent": load}]) for number, load in enumerate(loads)]
+
+
+@pytest.mark.parametrize(
+    ("loads", "since", "used"),
+    [
+        ((0, 1, 0), 0, False),
+        ((90, 1, 0), 1, True),
+        ((0, 0, 50), None, True),
+        ((0, None, 0), 2, True),  # slices do not report their load
+        ((), None, False),
+    ],
+)
+def test_since_when_a_gpu_is_idle(loads: tuple[float | None, ...], since: int | None, used: bool) -> None:
+    expected = None if since is None else NOW + MINUTE * since
+    assert idle(looks(*loads), below_percent=2, gap_s=120) == Idle(expected, used)
+
+
+def test_nobody_knows_what_happened_in_a_gap() -> None:
+    first, second, third = looks(0, 0, 0)
+    late = (third[0] + 10 * MINUTE, third[1])
+    assert idle([first, second, late], below_percent=2, gap_s=120).since == late[0]
+
+
+def test_each_end_has_a_notice_that_named_it() -> None:
+    def due(told: Told | None, idle_minutes: int = 90, hours: float = 2) -> Step:
+        found = Idle(NOW - MINUTE * idle_minutes, used=idle_minutes < 60)
+        return step(found, told, NOW, idle_s=3_600, end_after_h=hours)
+
+    early, late = NOW - 30 * MINUTE, NOW - 121 * MINUTE
+    assert due(None, 30) is Step.NOTHING
+    assert due(None) is Step.WARN
+    assert due(Told(early, end_after_h=2)) is Step.NOTHING
+    assert due(Told(late, end_after_h=2)) is Step.END
+    assert due(Told(late), hours=0) is Step.NOTHING
+    assert due(Told(late)) is Step.WARN, "the owner has changed the rule since"
+    assert due(Told(early, end_after_h=2), 30) is Step.IN_USE
+    assert due(Told(early, in_use=True)) is Step.WARN
+
+
+def samples(row: Allocation, now: datetime, load: float) -> None:
+    """Replace the samples by those of 70 minutes with one load."""
+    row.samples.all().delete()
+    gpus = [{"index": 0, "model": "NVIDIA A10", "busy_percent": load}]
+    AllocationSample.objects.bulk_create(
+        AllocationSample(allocation=row, attempt=row.attempt, at=now - MINUTE * number, gpus=gpus)
+        for number in range(70)
+    )
+
+
+@pytest.mark.django_db
+def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
+    node = world.make_node()
+    tree = world.ensemble({"a": world.allocation("service")})
+    deployment = world.submit(node, world.make_owner(), tree)
+    deployment_advance(deployment.pk)
+    row = deployment.allocations.get()
+    assert world.started(row)
+    row.refresh_from_db()
+    now = timezone.now()
+    Allocation.objects.filter(pk=row.pk).update(started_at=now - 90 * MINUTE)
+
+    def notices() -> list[str]:
+        return list(
+            DeploymentEvent.objects.filter(kind="notice").order_by("pk").values_list("text", flat=True)
+        )
+
+    samples(row, now, 80.0)
+    assert (idle_gpus(node, now), notices()) == ([], [])
+    samples(row, now, 0.0)
+    assert idle_gpus(node, now) == idle_gpus(node, now) == []
+    (first,) = notices()
+    assert "here.a holds GPU 0 and has not used it for 1 h" in first and "shutdown" in first
+
+    Node.objects.filter(pk=node.pk).update(preferences={"idle_gpus": 2.0})
+    assert idle_gpus(node, now) == []
+    assert "lets it end in 2 h unless it computes by then" in notices()[-1]
+    later = now + timedelta(hours=2, minutes=1)
+    samples(row, later, 50.0)
+    assert idle_gpus(node, later) == []
+    assert notices()[-1] == "here.a uses its GPUs again"
+
+    samples(row, later, 0.0)
+    assert idle_gpus(node, later) == []
+    assert len(notices()) == 4
+    # The notice was written now, so two hours later it is over.
+    end = timezone.now() + timedelta(hours=2, minutes=1)
+    samples(row, end, 0.0)
+    ((executor, execution_id, why),) = idle_gpus(node, end)
+    assert (executor, execution_id) == ("process", row.execution_id)
+    assert why == "it left its GPUs idle, and the notice of 2 h is over"
+
+    # The site of another machine applies its owner's rule, and this one only writes the notice.
+    Node.objects.filter(pk=node.pk).update(site="did:key:zother")
+    DeploymentEvent.objects.filter(kind="notice").delete()
+    host = world.make_node()
+    assert idle_gpus(host, end) == idle_gpus(host, end, remote=True) == []
+    (only,) = notices()
+    assert "shutdown" in only

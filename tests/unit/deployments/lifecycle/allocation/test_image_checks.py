@@ -1,0 +1,106 @@
+"""The health check of an image counts where the ensemble has none, and holds back only what waits for it."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.health import check_of
+from deployments.lifecycle.allocation.services.health import checked_on, health_note, specs_of
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.spec.ensemble.document import healthcheck_of
+from tests.support.reports import allocation_started
+from tests.unit.deployments import world
+
+CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "keep"}
+
+
+@pytest.mark.parametrize(
+    ("own", "expected"),
+    [
+        (None, CHECK),
+        ({"type": "image", "interval": 7}, CHECK | {"interval": 7}),
+        ({"type": "image", "on_unhealthy": "end"}, CHECK | {"on_unhealthy": "end"}),
+        ({"type": "none"}, None),
+        ({"type": "tcp", "port": 80}, {"type": "tcp", "port": 80}),
+    ],
+)
+def test_which_check_counts(own: dict[str, Any] | None, expected: dict[str, Any] | None) -> None:
+    check = healthcheck_of(expected) if expected else None
+    assert check_of(own, CHECK) == check
+    assert check_of(own, None) == (check if own and own["type"] == "tcp" else None)
+
+
+def begun(**tree: Any) -> Deployment:
+    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(tree))
+    deployment_advance(deployment.pk)
+    return deployment
+
+
+def start(deployment: Deployment, name: str, check: dict[str, Any] | None = None) -> None:
+    """Report that an allocation runs, whose image has this check."""
+    rows = Allocation.objects.select_related("deployment", "owner", "node__identity")
+    row = rows.get(deployment=deployment, name=name)
+    assert allocation_started(row, priv_addr="", started_at=timezone.now(), image_check=check)
+
+
+def tell(deployment: Deployment, name: str, state: str) -> str:
+    """Report the health of an allocation and return the status of its deployment."""
+    row = deployment.allocations.get(name=name)
+    (checked,) = [one for one in checked_on(row.node_id) if one.allocation_id == row.pk]
+    assert health_note(checked, state=state, failures=3, detail="exit code 1")
+    return deployment_advance(deployment.pk)
+
+
+@pytest.mark.django_db
+def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
+    deployment = begun(db=world.allocation("service"), web=world.allocation("service", depends_on=["db"]))
+    start(deployment, "db", CHECK)
+    row = deployment.allocations.get(name="db")
+    assert (row.health, specs_of([row.pk])) == ("starting", {row.pk: healthcheck_of(CHECK)})
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    # Unhealthy is not the end of it, but what depends on it goes on waiting.
+    assert tell(deployment, "db", "unhealthy") == states.PROVISIONING
+    assert not deployment.allocations.get(name="web").execution_id
+    assert tell(deployment, "db", "healthy") == states.PROVISIONING
+    start(deployment, "web")
+    assert deployment_advance(deployment.pk) == states.RUNNING
+
+
+@pytest.mark.django_db
+def test_what_nothing_depends_on_holds_back_neither_others_nor_its_deployment() -> None:
+    deployment = begun(
+        db=world.allocation("service"),
+        slow=world.allocation("service"),
+        web=world.allocation("service", depends_on=["db"]),
+    )
+    start(deployment, "db")
+    start(deployment, "slow", CHECK)
+    deployment_advance(deployment.pk)
+    assert deployment.allocations.get(name="web").execution_id
+    start(deployment, "web")
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert tell(deployment, "slow", "unhealthy") == states.RUNNING
+    deployment_advance(deployment.pk)
+    assert Deployment.objects.get(pk=deployment.pk).reason == "here.slow is unhealthy"
+
+
+@pytest.mark.django_db
+def test_a_deadline_ends_nothing_whose_check_keeps_it() -> None:
+    deployment = begun(slow=world.allocation("service"))
+    start(deployment, "slow", CHECK)
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    Deployment.objects.update(deadline_at=timezone.now() - timedelta(seconds=1))
+    assert deployment_advance(deployment.pk) == states.RUNNING
+
+
+@pytest.mark.django_db
+def test_a_task_is_not_checked_for_the_service_of_its_image() -> None:
+    deployment = begun(job=world.allocation("task"))
+    start(deployment, "job", CHECK)
+    assert deployment.allocations.get().health == ""

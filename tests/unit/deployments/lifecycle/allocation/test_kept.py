@@ -1,0 +1,173 @@
+"""Which containers stay after their end, and how their files count as disk."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.allocation.services.kept import kept_of
+from deployments.models import Allocation, Deployment
+from deployments.placement.quota.services import quota_set, used_by
+from deployments.removal import deployments_delete
+from deployments.rules import states
+from deployments.services.stop import stop_ask
+from deployments.storage.files.services import files_in_use
+from deployments.storage.image.selectors import users_of
+from node.machine.rules.resources import Resources
+from node.machine.services.capacity import Fitting
+from node.machine.services.ledger import ledger
+from node.models import Image, KeptContainer, Node, Peer
+from node.peers.exclusions import ended_note
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+GIB = 1 << 30
+SITE = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
+
+
+@pytest.fixture
+def node() -> Node:
+    return world.make_node(disk_bytes=5 * GIB)
+
+
+@pytest.fixture
+def owner() -> Identity:
+    return world.make_owner()
+
+
+def tree(*names: str, size: str = "4GiB") -> dict[str, Any]:
+    execution = {"type": "docker", "image": "db:1", "keep_container": True}
+    one = world.allocation("service", executor="docker", execution=execution)
+    one["resources"]["disk"] = {"size": size}
+    return world.ensemble(dict.fromkeys(names, one))
+
+
+def running(node: Node, owner: Identity, ensemble: dict[str, Any]) -> Deployment:
+    deployment = world.submit(node, owner, ensemble)
+    deployment_advance(deployment.pk)
+    for row in deployment.allocations.all():
+        world.started(row)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    return deployment
+
+
+def leaves(row: Allocation, size_bytes: int) -> None:
+    """End an allocation on request, as a worker does that has measured its container."""
+    Allocation.objects.filter(pk=row.pk).update(desired="stop")
+    KeptContainer.objects.create(
+        node=row.node,
+        owner=row.owner,
+        deployment_id=row.deployment_id,
+        allocation_id=row.pk,
+        size_bytes=size_bytes,
+    )
+    world.ended(row, "stopped")
+
+
+def stop(deployment: Deployment) -> None:
+    stop_ask(deployment, "enough")
+    deployment_advance(deployment.pk)
+    leaves(deployment.allocations.get(), 3 * GIB)
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+
+
+@pytest.fixture
+def stopped(node: Node, owner: Identity) -> Deployment:
+    """A deployment that has reserved 4 of the node's 5 GiB, and left 3 GiB in its container."""
+    deployment = running(node, owner, tree("db"))
+    stop(deployment)
+    return deployment
+
+
+def test_kept_files_are_not_free_for_others_until_their_deployment_is_deleted(
+    node: Node, stopped: Deployment
+) -> None:
+    (reason,) = Fitting(node, {}).lacks([Resources(disk_bytes=3 * GIB)])
+    assert "kept containers hold 3 GiB" in reason.message
+    assert "delete stopped deployments" in reason.hint
+    deployments_delete([stopped.pk], actor="")
+    assert ledger(node).free.disk_bytes == 5 * GIB
+
+
+def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, stopped: Deployment) -> None:
+    quota_set(None, {"disk_bytes": 4 * GIB})
+    with pytest.raises(Refusal, match=r"3 GiB used \(3 GiB of it in kept containers\)"):
+        world.submit(node, owner, tree("other", size="2GiB"))
+    assert world.submit(node, world.make_owner("bob"), tree("other", size="2GiB"))
+
+
+def test_a_start_is_not_refused_for_its_own_files_and_counts_them_once(
+    node: Node, owner: Identity, stopped: Deployment
+) -> None:
+    quota_set(owner, {"disk_bytes": 4 * GIB})
+    deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
+    assert (ledger(node).free.disk_bytes, used_by([owner])[owner.pk].disk_bytes) == (GIB, 4 * GIB)
+
+
+def test_one_stopped_service_counts_for_the_node_and_once_for_its_owner(node: Node, owner: Identity) -> None:
+    deployment = running(node, owner, tree("db", "web", size="2GiB"))
+    leaves(deployment.allocations.get(name="db"), GIB)
+    assert (ledger(node).free.disk_bytes, used_by([owner])[owner.pk].disk_bytes) == (2 * GIB, 4 * GIB)
+
+
+def test_a_stopped_service_counts_for_the_quota_beyond_what_its_deployment_reserves(
+    node: Node, owner: Identity
+) -> None:
+    deployment = running(node, owner, tree("db", "web", size="1MiB"))
+    leaves(deployment.allocations.get(name="db"), GIB)
+    assert used_by([owner])[owner.pk].disk_bytes == GIB
+
+
+def test_files_on_a_node_that_has_left_count_for_no_quota(owner: Identity, stopped: Deployment) -> None:
+    Node.objects.update(left_at=timezone.now())
+    assert used_by([owner])[owner.pk].disk_bytes == 0
+
+
+def test_the_image_of_a_kept_container_is_in_use(node: Node, owner: Identity, stopped: Deployment) -> None:
+    image = Image.objects.create(node=node, owner=owner, image_id="sha256:1", names=["db:1"], brought=True)
+    assert users_of([image], owner)[image.pk].allocations == [stopped.allocations.get().pk]
+    deployments_delete([stopped.pk], actor="")
+    assert not users_of([image], owner)[image.pk]
+
+
+def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, owner: Identity) -> None:
+    ensemble, digest = tree("db"), "a" * 64
+    file = {"path": "/seed", "url": "https://example.org/seed", "checksum": f"sha256:{digest}"}
+    ensemble["allocations"]["db"]["execution"]["files"] = [file]
+    deployment = running(node, owner, ensemble)
+    needed = files_in_use()
+    stop(deployment)
+    assert files_in_use() == needed != set()
+    deployments_delete([deployment.pk], actor="")
+    assert files_in_use() == set()
+
+
+def test_a_container_that_has_filled_its_disk_is_not_kept(stopped: Deployment) -> None:
+    assert kept_of([stopped.pk])[stopped.pk]
+    Allocation.objects.update(reason="disk_limit")
+    assert kept_of([stopped.pk])[stopped.pk] == []
+
+
+@pytest.mark.parametrize(
+    ("version", "status", "stays"),
+    [("0.3.0", states.COMPLETED, True), ("0.2.0", states.COMPLETED, False), ("0.2.0", states.RUNNING, True)],
+)
+def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
+    stopped: Deployment, version: str, status: str, stays: bool
+) -> None:
+    Peer.objects.create(did=SITE, version=version)
+    Deployment.objects.update(site=SITE, status=status)
+    assert bool(kept_of([stopped.pk])[stopped.pk]) == stays
+
+
+def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment) -> None:
+    Peer.objects.create(did=SITE, version="0.3.0")
+    Deployment.objects.update(site=SITE)
+    ended_note(SITE)
+    assert kept_of([stopped.pk])[stopped.pk] == []

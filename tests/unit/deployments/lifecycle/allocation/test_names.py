@@ -1,0 +1,163 @@
+"""Which instance has which names, where a load balancer leads, and when an instance of an update is up."""
+
+from __future__ import annotations
+
+import random
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules import readiness
+from deployments.lifecycle.allocation.rules.names import Member, Naming, layout_of, naming_of
+from deployments.lifecycle.allocation.services import health
+from deployments.lifecycle.allocation.services.names import ARRANGE
+from deployments.lifecycle.allocation.services.waking import SYNC
+from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.model import AllocationSpec, UpdateSpec
+from deployments.spec.ensemble.workload.model import Workload
+from node import wake
+from tests.unit.deployments import updating, world
+
+PLAIN, BALANCED = Naming("web", ("web",)), Naming("", (), balanced=True, of_balancer=("web",))
+
+
+def member(key: str, naming: Naming = PLAIN, **facts: Any) -> Member:
+    return Member(id=key, service="web", naming=naming, **facts)
+
+
+def spec(name: str, params: dict[str, Any] | None = None, **more: Any) -> AllocationSpec:
+    workload = Workload.of(params, "docker")
+    return AllocationSpec(name=name, type="service", executor="docker", workload=workload, **more)
+
+
+def test_the_balancer_gets_the_common_names_and_a_copy_keeps_its_own():
+    shared = {"network_aliases": ["api"]}
+    assert naming_of(spec("web", shared), "www") == Naming("web", ("www", "api"))
+    assert naming_of(spec("web-2", shared, copy_of="web"), "web-2") == Naming(
+        "web-2", ("web-2",), True, ("web", "api")
+    )
+    first = spec("web", shared, update=UpdateSpec(order="start-first"))
+    assert naming_of(first, "www") == Naming("", (), True, ("www", "api"))
+    assert naming_of(spec("web", {"network_mode": "host"}), "web") is None
+
+
+def test_a_successor_has_no_names_until_it_is_ready_or_alone():
+    starting = member("new", current=False, ready=False)
+    assert set(layout_of([member("old"), starting]).named) == {"old"}
+    assert set(layout_of([member("old"), member("new", current=False)]).named) == {"old", "new"}
+    assert set(layout_of([starting]).named) == {"new"}
+    assert layout_of([member("old"), starting]).balancers == ()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "targets"),
+    [
+        ({}, {"current": False, "ready": False}, ("old",)),
+        ({}, {"current": False}, ("old",)),
+        ({"current": False, "leaving": True}, {}, ("new",)),
+        ({}, {}, ("old", "new")),
+        ({}, {"ready": False}, ("old",)),
+        ({"leaving": True}, {"ready": False}, ("old",)),
+        ({"ready": False}, {"ready": False}, ("old", "new")),
+        ({"running": False}, {"running": False}, ()),
+    ],
+)
+def test_a_balancer_leads_to_the_best_instances_that_run(old, new, targets):
+    (balancer,) = layout_of([member("old", BALANCED, **old), member("new", BALANCED, **new)]).balancers
+    assert balancer.targets == targets
+
+
+def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
+    before, after = (PortBinding(8080, 80),), (PortBinding(8080, 81),)
+    beside = [member("old", BALANCED, ports=before), member("new", BALANCED, ports=after, current=False)]
+    over = [
+        member("old", BALANCED, ports=before, current=False, leaving=True),
+        member("new", BALANCED, ports=after),
+    ]
+    assert [layout_of(members).balancers[0].ports for members in (beside, over)] == [before, after]
+
+
+@pytest.mark.parametrize(
+    ("now_open", "public", "exposed", "open_before", "public_before", "awaited"),
+    [
+        ("", "", "80/tcp", readiness.UNKNOWN, "", readiness.ANY),
+        ("", "", "", readiness.UNKNOWN, "", ""),
+        ("", "80/tcp", "", "", "", "port 80/tcp"),
+        ("53/tcp", "53/udp", "", "53/udp", "53/udp", "port 53/udp"),
+        ("80/tcp", "80/tcp 5678/tcp", "", "80/tcp", "80/tcp 5678/tcp", ""),
+        ("", "", "80/tcp 443/tcp", "80/tcp", "", "port 80/tcp"),
+        ("80/tcp", "", "80/tcp 443/tcp", "80/tcp", "", ""),
+        ("", "", "80/tcp", "", "", ""),
+        ("", "", "", "8000/tcp", "", readiness.ANY),
+        ("9000/tcp", "", "", "8000/tcp", "", ""),
+    ],
+)
+def test_only_ports_that_are_meant_to_be_open_are_awaited(
+    now_open, public, exposed, open_before, public_before, awaited
+):
+    found = readiness.awaited(
+        now_open.split(),
+        public=public.split(),
+        exposed=exposed.split(),
+        open_before=open_before.split(),
+        public_before=public_before.split(),
+    )
+    assert found == awaited
+
+
+def test_the_kernels_tables_show_the_ports_that_are_not_on_the_loopback():
+    with ExitStack() as stack:
+        ports = []
+        for address in ("0.0.0.0", "127.0.0.1"):
+            link = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            link.bind((address, 0))
+            ports.append(f"{link.getsockname()[1]}/udp")
+        found = readiness.open_ports(Path("/proc/net/udp").read_text())
+    assert [port in found for port in ports] == [True, False]
+
+
+def test_open_ports_are_found_among_any_other_sockets():
+    draw = random.Random(7)
+    addresses = {"00000000": True, "020012AC": True, "0100007F": False, "0B00007F": False, "0" * 32: True}
+    addresses |= {"0" * 24 + "01000000": False, "0" * 16 + "FFFF00000100007F": False}
+    for _ in range(200):
+        rows = [
+            (draw.choice([*addresses]), draw.randrange(1, 65536), draw.choice(["0A", "01", "06"]))
+            for _ in range(9)
+        ]
+        lines = [
+            f"  {n}: {address}:{port:04X} 00000000:0000 {state} 0:0"
+            for n, (address, port, state) in enumerate(rows)
+        ]
+        wanted = {f"{port}/tcp" for address, port, state in rows if state == "0A" and addresses[address]}
+        assert readiness.open_ports("\n".join(["  sl  local_address rem_address   st", *lines])) == wanted
+
+
+@pytest.mark.django_db
+def test_the_node_is_woken_when_a_successor_gets_healthy_and_when_it_loses_that(
+    monkeypatch, django_capture_on_commit_callbacks
+):
+    check = {"type": "tcp", "port": 80}
+    node = world.make_node()
+    deployment = world.submit(
+        node, world.make_owner(), updating.tree(web=updating.service(healthcheck=check))
+    )
+    updating.played(deployment)
+    deployment.instances.update(health="healthy")
+    deployment_advance(deployment.pk)
+    updating.changed(deployment, updating.tree(web=updating.service(2, healthcheck=check)))
+    updating.played(deployment)
+    successor = deployment.instances.filter(current=False)
+    successor.update(up_at=None)
+    (checked,) = (one for one in health.checked_on(node.pk) if one.allocation_id == successor.get().pk)
+    sent: list[str] = []
+    monkeypatch.setattr(wake, "send", lambda task, *_, **__: sent.append(task))
+    for state in ("healthy", "unhealthy"):
+        with django_capture_on_commit_callbacks(execute=True):
+            health.health_note(checked, state=state, failures=0, detail="")
+    assert [task for task in sent if task in (SYNC, ARRANGE)] == [SYNC, ARRANGE]
+    assert successor.get().up_at is None  # until its node has given it its names

@@ -1,0 +1,139 @@
+"""What is not up is not Running: services that end again and again, what follows, and who is told."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db.models import F
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.health import checked_on, health_note
+from deployments.lifecycle.allocation.services.uptime import allocations_up
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.services.stop import stop_ask
+from tests.support.reports import due
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+
+
+def begun(**tree: Any) -> Deployment:
+    """Return a deployment whose allocations have all been started for the first time."""
+    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble(tree))
+    deployment_advance(deployment.pk)
+    for row in deployment.allocations.all():
+        assert world.started(row)
+    deployment_advance(deployment.pk)
+    return again(deployment)
+
+
+def again(deployment: Deployment) -> Deployment:
+    return Deployment.objects.get(pk=deployment.pk)
+
+
+def restart(deployment: Deployment, name: str = "web") -> Allocation:
+    """Let the next attempt begin, as a worker does once its pause is over."""
+    rows = deployment.allocations.filter(name=name)
+    rows.update(restart_at=timezone.now())
+    row = due(rows.get().pk)
+    assert row is not None and world.started(row)
+    deployment_advance(deployment.pk)
+    return rows.get()
+
+
+def pass_by(deployment: Deployment, seconds: float) -> bool:
+    """Let what runs have run for longer, and its worker look."""
+    row = deployment.allocations.get(name="web")
+    Allocation.objects.filter(pk=row.pk).update(started_at=timezone.now() - timedelta(seconds=seconds))
+    found = allocations_up(deployment.pk, row.node_id, timezone.now(), [row.execution_id])
+    deployment_advance(deployment.pk)
+    return found
+
+
+def service(**changes: Any) -> dict[str, Any]:
+    return world.allocation("service", failure_recovery="one_for_one", **changes)
+
+
+def test_what_ends_before_it_is_up_takes_back_that_its_deployment_is_running() -> None:
+    deployment = begun(web=service())
+    assert deployment.status == states.RUNNING  # nobody waits for a well-behaved one
+    for turn in (1, 2, 3):
+        assert world.ended(deployment.allocations.get(), "exit_code", 3)
+        deployment_advance(deployment.pk)
+        found = again(deployment)
+        assert found.status == states.PROVISIONING
+        assert found.reason.startswith(f"here.web has ended {turn} time")
+        assert "exit code: as reported" in found.reason
+        restart(deployment)
+        assert (again(deployment).status, again(deployment).reason) == (states.PROVISIONING, found.reason)
+    assert deployment.allocations.get().early_ends == 3
+    # The first time some moments are enough; after such an end it has to stay for longer.
+    assert not pass_by(deployment, NUMBERS.allocation_up_s + 1)
+    assert pass_by(deployment, NUMBERS.allocation_up_again_s + 1)
+    found = again(deployment)
+    assert (found.status, found.reason, deployment.allocations.get().early_ends) == (states.RUNNING, "", 0)
+
+
+def test_what_ends_after_hours_is_started_again_and_its_deployment_stays_running() -> None:
+    deployment = begun(web=service())
+    assert pass_by(deployment, 3600)
+    assert world.ended(deployment.allocations.get(), "exit_code", 3)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert deployment.allocations.get().early_ends == 0
+
+
+def test_with_a_health_check_it_is_up_once_that_says_so() -> None:
+    check = {"type": "command", "exec": ["true"]}
+    deployment = begun(web=service(healthcheck=check))
+    assert deployment.status == states.PROVISIONING
+    assert world.ended(deployment.allocations.get(), "exit_code", 3)
+    restart(deployment)
+    (checked,) = checked_on(deployment.allocations.get().node_id)
+    health_note(checked, state="healthy", failures=0, detail="well")
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    (checked,) = checked_on(deployment.allocations.get().node_id)
+    health_note(checked, state="unhealthy", failures=3, detail="not well")
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert again(deployment).reason == "here.web is unhealthy"
+
+
+def test_the_deadline_does_not_end_what_is_to_be_restarted_without_end() -> None:
+    deployment = begun(web=service(), other=service())
+    assert world.ended(deployment.allocations.get(name="web"), "exit_code", 3)
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    Deployment.objects.update(deadline_at=timezone.now() - timedelta(seconds=1))
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+
+
+def test_one_that_stays_down_is_said_while_the_others_run() -> None:
+    deployment = begun(web=world.allocation("service"), other=service())
+    assert world.ended(deployment.allocations.get(name="web"), "exit_code", 3)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert again(deployment).reason == "here.web failed with exit code: as reported"
+
+
+def test_a_restart_by_hand_is_no_early_end() -> None:
+    deployment = begun(web=service())
+    Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_why="asked for by alice")
+    assert world.ended(deployment.allocations.get(), "stopped")
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    restart(deployment)
+    assert deployment.allocations.get().early_ends == 0
+
+
+def test_what_is_stopped_while_it_waits_to_be_started_again_is_not_said_to_restart() -> None:
+    deployment = begun(web=service())
+    assert world.ended(deployment.allocations.get(), "exit_code", 3)
+    assert deployment.allocations.get().restart_why
+    stop_ask(deployment, "shut down")
+    deployment_advance(deployment.pk)
+    assert world.ended(deployment.allocations.get(), "stopped")
+    deployment_advance(deployment.pk)
+    row = deployment.allocations.get()
+    assert (again(deployment).status, row.status) == (states.COMPLETED, Allocation.Status.TERMINATED)
+    assert (row.restart_why, row.restart_at) == ("", None)

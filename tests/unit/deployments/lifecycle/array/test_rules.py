@@ -1,0 +1,119 @@
+"""Indices, lines and the verdict about a try."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.array.rules.tasks import Tasks
+from deployments.lifecycle.array.rules.tries import Try, Verdict, pause_s, state_after
+from tests.support.examples import examples
+
+
+@pytest.mark.parametrize(
+    ("text", "indices", "at_once"),
+    [
+        ("0-3", [0, 1, 2, 3], 0),
+        ("7, 1,3-4 %2", [1, 3, 4, 7], 2),
+        ("0-20:10%1", [0, 10, 20], 1),
+        ("5", [5], 0),
+    ],
+)
+def test_indices_are_single_numbers_ranges_and_steps(text: str, indices: list[int], at_once: int) -> None:
+    assert Tasks.parse(text) == Tasks(dict.fromkeys(indices, ""), at_once)
+
+
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        ("", "the indices are missing"),
+        ("%5", "the indices are missing"),
+        ("1-x", "'1-x' is neither an index nor a range"),
+        ("-1", "'-1' is neither"),
+        ("9-1", "the range 9-1 has no index"),
+        ("1-9:0", "has no index"),
+        ("1-5,3", "the index 3 appears twice"),
+        ("1-5%0", "%0 is no number"),
+        ("0-999999999", "at most 100,000 tasks"),
+        ("0-99999,100000", "at most 100,000 tasks"),
+    ],
+)
+def test_bad_indices_are_refused_with_the_fault(text: str, fault: str) -> None:
+    with pytest.raises(Refusal) as caught:
+        Tasks.parse(text)
+    assert fault in caught.value.detail
+    assert caught.value.hint
+
+
+def test_a_line_has_its_number_as_index_and_a_blank_one_no_task() -> None:
+    lines = ["a", "", " b c ", "  ", "d"]
+    assert Tasks.parse("%2", lines) == Tasks({1: "a", 3: " b c ", 5: "d"}, 2)
+    assert Tasks.parse("2-3", lines).lines == {3: " b c "}
+
+
+@pytest.mark.parametrize(
+    ("text", "lines", "fault"),
+    [
+        ("0-1", ["a"], "there is no line 0"),
+        ("", [" "], "no line with text"),
+        ("", ["a", "b\0"], "line 2 is no text"),
+        ("", ["\ud800"], "line 1 is no text"),
+        ("", ["ä" * 5000], "more than 8192 bytes"),
+    ],
+)
+def test_bad_lines_are_refused_with_their_number(text: str, lines: list[str], fault: str) -> None:
+    with pytest.raises(Refusal, match=fault):
+        Tasks.parse(text, lines)
+
+
+@given(st.sets(st.integers(0, 10**9 - 1), min_size=1, max_size=30), st.integers(1, 999))
+@settings(max_examples=examples(50), deadline=None, derandomize=True)
+def test_listed_indices_come_back_in_order(indices: set[int], at_once: int) -> None:
+    found = Tasks.parse(f"{','.join(map(str, indices))}%{at_once}")
+    assert (list(found.lines), found.at_once) == (sorted(indices), at_once)
+
+
+@given(st.text("0123456789-,:% x²", max_size=12))
+@settings(max_examples=examples(200), deadline=None, derandomize=True)
+def test_any_text_gives_tasks_or_a_refusal(text: str) -> None:
+    with suppress(Refusal):
+        assert 0 < len(Tasks.parse(text).lines) <= 100_000
+
+
+def ended(outcome: str, **more: object) -> Try:
+    status = "Failed" if outcome == "failed" else "Completed"
+    return Try(status=status, outcome=outcome, **{"placed": True} | more)
+
+
+@pytest.mark.parametrize(
+    ("found", "verdict"),
+    [
+        (Try(status="Committing"), Verdict.QUEUED),
+        (Try(status="Running"), Verdict.RUNNING),
+        (Try(status="Running", lost="b"), Verdict.LOST),
+        (ended("completed"), Verdict.DONE),
+        (ended("completed", awaited=True), Verdict.RUNNING),
+        (ended("completed", awaited=True, lost="b"), Verdict.LOST),
+        (ended("failed", awaited=True), Verdict.RUNNING),
+        (ended("failed", awaited=True, lost="b"), Verdict.FAILED),
+        (ended("failed", causes=frozenset({"stopped_there"})), Verdict.LOST),
+        (ended("failed", placed=False), Verdict.UNPLACED),
+        (ended("stopped"), Verdict.CANCELLED),
+    ],
+)
+def test_a_try_counts_only_when_its_log_and_results_are_here(found: Try, verdict: Verdict) -> None:
+    assert found.verdict is verdict
+
+
+def test_a_task_that_keeps_losing_its_machine_fails_at_last() -> None:
+    found = [state_after(Verdict.LOST, failures=0, losses=n, retries=0, stopping=False) for n in (5, 6)]
+    assert found == ["waiting", "failed"]
+
+
+def test_the_pause_doubles_up_to_ten_minutes() -> None:
+    assert [pause_s(10, failures) for failures in (1, 2, 3, 100)] == [10, 20, 40, 600]
+    assert pause_s(3600, 3) == 3600

@@ -1,0 +1,59 @@
+"""A project with a database, a web service that is built, and a worker."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.services import identity_for_user
+from dmsweb.accounts.services import user_create
+from dmsweb.home import Home
+from node.outside import OUTSIDE as NODE
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.content.project import Project
+
+COMPOSE = """
+name: shop
+services:
+  db:
+    image: registry.example.org/db:17
+    environment: {USER: shop, PASSWORD: "${secret:DB_PASSWORD}", ZONE: UTC}
+    volumes: ["data:/data", "/scratch", "./db.conf:/etc/db.conf:ro"]
+  web:
+    build: app
+    depends_on: [db]
+    ports: ["20080:80", "20443:443"]
+    volumes: ["./site:/site:ro", "./config:/config"]
+  worker:
+    image: registry.example.org/worker:1
+volumes: {data: {}}
+"""
+
+
+@pytest.fixture
+def written(db: None, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: Path) -> Project:
+    """The project before it is deployed."""
+    monkeypatch.setattr(NODE, "probe", None)
+    shutil.copytree(settings.DMS_HOME.root / "secrets", tmp_path / "home" / "secrets")
+    settings.DMS_HOME = Home(tmp_path / "home")
+    made = Project(world.make_node(), identity_for_user(user_create("alice")), tmp_path / "shop")
+    made.secret("DB_PASSWORD", "the first password")
+    made.write(
+        compose_yaml=COMPOSE,
+        db_conf="fsync = on\n",
+        site__index_html="welcome\n" * 10_000,
+        config__web_conf="threads = 2\n",
+        app__Dockerfile="FROM registry.example.org/python:3\nCOPY . /app\n",
+        app__main_py="print(1)\n",
+        app___dockerignore="*.log\n",
+    )
+    return made
+
+
+@pytest.fixture
+def project(written: Project) -> Project:
+    written.deploy()
+    return written

@@ -1,0 +1,145 @@
+"""A compose project in a folder, which a test deploys and applies without a site."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.given import completed, read_given
+from deployments.lifecycle.allocation.services.uptime import allocations_up
+from deployments.lifecycle.change.services import change_apply, change_of
+from deployments.lifecycle.content.services import Counts, Revised, revised
+from deployments.lifecycle.version.selectors import wanted_in
+from deployments.models import Allocation, Deployment
+from deployments.rules.versions import outline
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.files.services import store_of
+from deployments.storage.secret.given import values_to_start
+from deployments.storage.secret.services import secret_set
+from node.models import Node
+from tests.support.reports import allocation_prepared
+from tests.unit.deployments import world
+
+# Translates compose.yaml as `deploy` does, and writes the chunks into a folder. It also runs in release 0.2.0.
+PACK = """
+import sys
+from pathlib import Path
+from dmsweb.cli.files.uploads import Uploads
+from dmsweb.cli.files.scan import scan
+
+if __name__ == "__main__":
+    from dmsweb.cli.deployment.translate import converted
+else:
+    from dmsweb.cli.files.compose import converted
+
+def pack(folder, keep):
+    uploads = Uploads()
+    text = converted([str(folder / "compose.yaml")], folder, uploads=uploads).text
+    for (place, _, _), packed in uploads._found.items():
+        later = {}
+        if hasattr(packed, "for_image"):
+            later = {"dated": not packed.for_image, "owned": packed.owned, "for_image": packed.for_image}
+        scan(place, keep, ignored=packed.ignored, **later)
+    return text
+
+if __name__ == "__main__":
+    print(pack(Path(sys.argv[1]), lambda digest, data: Path(sys.argv[2], digest).write_bytes(data)))
+"""
+
+
+class Project:
+    """The folder of a project, and its deployment."""
+
+    def __init__(self, node: Node, owner: Identity, folder: Path) -> None:
+        self.node, self.owner, self.folder = node, owner, folder
+        self.key = ""
+
+    @property
+    def deployment(self) -> Deployment:
+        return Deployment.objects.get(pk=self.key)
+
+    def write(self, **files: str) -> None:
+        """Write files; two underscores in a name stand for a slash, and one for a dot."""
+        for name, text in files.items():
+            path = self.folder / name.replace("__", "/").replace("_", ".")
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+
+    def secret(self, name: str, value: str) -> None:
+        secret_set(name, value.encode(), owner=self.owner, team=None, by=self.owner)
+
+    def text(self, release: Path | None = None) -> str:
+        """Upload the files and return the ensemble, both as this release does or the one in the folder `release`."""
+        store = store_of(self.owner)
+        if release is None:
+            program: dict[str, Any] = {"__name__": "pack"}
+            exec(PACK, program)  # noqa: S102
+            text = str(program["pack"](self.folder, lambda _, data: store.add_all([data])))
+        else:
+            (chunks := release / "chunks").mkdir()
+            command = [sys.executable, "-c", PACK, str(self.folder), str(chunks)]
+            environment = os.environ | {"PYTHONPATH": str(release)}
+            text = subprocess.check_output(command, cwd=release, env=environment, text=True)
+            store.add_all([path.read_bytes() for path in chunks.iterdir()])
+        for spec in read_given(text).parsed.required().allocations.values():
+            for digest in spec.workload.bundles:
+                store.complete(digest)
+        return text
+
+    def deploy(self, release: Path | None = None) -> None:
+        """Deploy the project, and let it run."""
+        self.key = world.submit(self.node, self.owner, self.text(release)).pk  # type: ignore[arg-type]
+        self.settle()
+
+    def settle(self) -> None:
+        """Do what workers would do, until the deployment has nothing more to do."""
+        while deployment_advance(self.key) and self.work():
+            continue
+        assert (self.deployment.status, self.deployment.update) == ("Running", None)
+
+    def work(self) -> bool:
+        """Do one step of a worker, and say whether there was any."""
+        rows = self.deployment.instances.filter(status__in=("pending", "running"))
+        for row in rows.filter(status="running", desired="retire"):
+            return world.ended(row, "stopped")
+        for row in rows.filter(status="pending", desired="standby", prepared_at=None):
+            allocation_prepared(row)
+            return True
+        for row in rows.filter(status="pending").exclude(execution_id=""):
+            values_to_start(row)
+            return world.started(row)
+        later, running = (
+            timezone.now() + timedelta(minutes=1),
+            list(rows.values_list("execution_id", flat=True)),
+        )
+        return bool(allocations_up(self.key, self.node.pk, later, running))
+
+    def ensemble(self) -> Ensemble:
+        return read_given(self.text()).parsed.required()
+
+    def revised(self, counts: Counts = Counts.SECRETS) -> Revised:
+        return revised(self.deployment, completed(self.owner, self.ensemble())[0], counts)
+
+    def replaced(self, counts: Counts = Counts.SECRETS) -> set[str]:
+        """Return the allocations that applying the folder would replace."""
+        before = wanted_in(self.deployment.version_id)
+        after = outline(self.revised(counts).ensemble)
+        return {name for name, one in after.items() if name not in before or before[name].hash != one.hash}
+
+    def apply(self, counts: Counts = Counts.SECRETS) -> bool:
+        """Apply the folder, and say whether that has made a version."""
+        text = self.text()
+        ensemble = read_given(text).parsed.required()
+        change = change_of(self.deployment, self.owner, ensemble, source=text, counts=counts)
+        return change_apply(change, now=timezone.now()) is not None
+
+    def serving(self, name: str) -> Allocation:
+        return self.deployment.allocations.get(name=name)

@@ -1,0 +1,171 @@
+"""One relative folder of a compose file is one folder, and its volume keeps its name whatever else is mounted."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import threading
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+import pytest
+
+from deployments.placement.bids.rules.request import MOUNT_OPTIONS, _later_features
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.parts import for_release
+from deployments.spec.translate.compose import translate
+from deployments.spec.translate.notes import Translation
+from dmsweb.cli.files.compose import converted
+from dmsweb.cli.files.uploads import Uploads
+from tests.support.require import require
+from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
+from tests.unit.deployments.lifecycle.content.project import Project
+from workers.volume.folders import filling, mounts, seed_of
+
+
+def translated(folder: Path, **services: Any) -> Translation:
+    """Translate services, each given as its `volumes` or as its members."""
+    whole = {
+        name: {"image": "app"} | (one if isinstance(one, dict) else {"volumes": one})
+        for name, one in services.items()
+    }
+    file = folder / "compose.yaml"
+    file.write_text(json.dumps({"name": "p", "services": whole, "configs": {"c": {"content": "text"}}}))
+    return converted([str(file)], folder, uploads=Uploads())
+
+
+def mounted(done: Translation, name: str) -> dict[str, str]:
+    assert done.ensemble, done.errors
+    return {
+        one.mount_destination: f"{one.src}/{one.subpath}".rstrip("/") + ":ro" * one.read_only
+        for one in done.ensemble.allocations[name].volumes
+    }
+
+
+def needs_new_site(ensemble: Ensemble | None) -> bool:
+    assert ensemble
+    return MOUNT_OPTIONS in _later_features(ensemble.nodes["node1"], ensemble.allocations.values())
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_all_services_find_a_written_path_in_the_same_volume(tmp_path: Path, seed: int) -> None:
+    dice = random.Random(seed)  # noqa: S311
+    folders = [PurePosixPath(*dice.choices(["a", "a-", "a0"], k=dice.randint(0, 3))) for _ in range(6)]
+    for folder in dice.sample(folders, 3):
+        (tmp_path / folder).mkdir(parents=True, exist_ok=True)
+    modes = [dice.choice(["ro", "rw"]) for _ in folders]
+    done = translated(tmp_path, **{f"s{n}": [f"./{one}:/m:{modes[n]}"] for n, one in enumerate(folders)})
+
+    def found(number: int, path: PurePosixPath) -> PurePosixPath:
+        place, volumes = "/m" / path.relative_to(folders[number]), mounted(done, f"s{number}")
+        above = next(up for up in (place, *place.parents) if str(up) in volumes)
+        assert volumes[str(above)].endswith(":ro") == (modes[number] == "ro")
+        return volumes[str(above)].removesuffix(":ro") / place.relative_to(above)
+
+    for path in folders:
+        seeing = [number for number, one in enumerate(folders) if path.is_relative_to(one)]
+        if "rw" in (modes[number] for number in seeing):
+            assert len({found(number, path) for number in seeing}) == 1
+
+
+def test_readers_and_outer_folders_change_no_name_of_a_volume(tmp_path: Path) -> None:
+    for name in ("db/data", "cache/data"):
+        (tmp_path / name).mkdir(parents=True)
+    done = translated(
+        tmp_path,
+        reader=["./cache/data:/r:ro"],
+        db=["./db/data:/d"],
+        cache=["./cache/data:/c"],
+        all=["./db:/all"],
+    )
+    assert mounted(done, "db") == {"/d": "p_data"}
+    assert mounted(done, "cache") == {"/c": "p_cache_data"}
+    assert mounted(done, "reader") == {"/r": "p_cache_data:ro"}
+    assert mounted(done, "all") == {"/all": "p_db", "/all/data": "p_data"}
+
+
+def test_a_mount_of_the_service_covers_a_written_folder_inside_another(tmp_path: Path) -> None:
+    done = translated(tmp_path, web=["./app:/app", "/app/modules"], tool=["./app/modules/cache:/c"])
+    assert mounted(done, "web") == {"/app": "p_app"}
+
+
+def test_a_reader_on_another_machine_gets_a_copy_which_is_listed(tmp_path: Path) -> None:
+    (tmp_path / "out").mkdir()
+    done = translated(
+        tmp_path, writer=["./out:/o"], reader={"volumes": ["./out:/o:ro"], "x-dms": {"node": "far"}}
+    )
+    assert mounted(done, "reader") == {}
+    assert any("other machines write to ./out" in one.message for one in done.not_carried)
+
+
+@pytest.mark.parametrize(
+    ("service", "needed"),
+    [
+        (["./there:/a:ro", "./missing:/b", "data:/c"], False),
+        ({"configs": [{"source": "c", "mode": "0400", "uid": "0"}]}, False),
+        ({"configs": [{"source": "c", "gid": "7"}]}, True),
+        (["./there:/a", "./there:/b:ro"], True),
+        (["data:/a:nocopy"], True),
+        ([{"source": "data", "target": "/a", "volume": {"subpath": "./x/"}}], True),
+    ],
+)
+def test_only_what_an_earlier_site_would_get_wrong_keeps_a_service_from_it(
+    tmp_path: Path, service: Any, needed: bool
+) -> None:
+    (tmp_path / "there").mkdir()
+    ensemble = translated(tmp_path, web=service).ensemble
+    assert needs_new_site(ensemble) == needed
+    assert ensemble and not any(
+        one.stands_for for one in for_release(ensemble, "0.2.0").allocations["web"].volumes
+    )
+
+
+@pytest.mark.parametrize(
+    ("member", "said"),
+    [
+        (
+            "volumes: [{source: v, target: /a, volume: {subpath: ../x}}]",
+            "'../x' is no path inside the volume",
+        ),
+        ("volumes: [{source: v, target: /a, volume: {subpath: /x}}]", "'/x' is no path inside the volume"),
+        ("configs: [{source: c, uid: www}]", "'www' is no uid"),
+        ("configs: [{source: c, mode: rw}]", "'rw' is no mode"),
+    ],
+)
+def test_a_wrong_subpath_owner_or_mode_is_an_error(member: str, said: str) -> None:
+    done = translate(f"services: {{web: {{image: app, {member}}}}}\nconfigs: {{c: {{content: text}}}}")
+    assert [error.message for error in done.errors] == [said]
+
+
+def test_a_new_reader_leaves_the_writer_and_its_volume(project: Project) -> None:
+    project.write(compose_yaml=COMPOSE.replace("worker:1\n", 'worker:1\n    volumes: ["./config:/c:ro"]\n'))
+    assert project.replaced() == {"worker"}
+    assert project.apply()
+    project.settle()
+    assert {one.src for name in ("web", "worker") for one in project.serving(name).declared.volumes} == {
+        "shop_config"
+    }
+
+
+def test_another_owner_of_a_mounted_file_is_a_change(project: Project) -> None:
+    require("root")
+    os.chown(project.folder / "db.conf", 70, 70)
+    assert project.replaced() == {"db"}
+
+
+def test_of_two_services_with_one_new_volume_only_the_first_fills_it(tmp_path: Path) -> None:
+    asked = mounts([{"src": "data", "mount_destination": "/d"}], home=tmp_path, owner_did="a", allowances=())
+    waits, second = threading.Event(), []
+
+    def start() -> None:
+        with filling(asked, waits.set) as new:
+            second.append(new)
+
+    with filling(asked) as new:
+        (other := threading.Thread(target=start)).start()
+        assert new == {asked[0].source} and waits.wait(10)
+        seed_of(asked[0].source).parent.mkdir(parents=True)
+        seed_of(asked[0].source).touch()  # as an empty bundle leaves it
+    other.join(10)
+    assert second == [set()]

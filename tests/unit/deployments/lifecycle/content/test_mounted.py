@@ -1,0 +1,80 @@
+"""A volume has the files of the latest instance that runs with it."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from django.conf import settings
+
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation
+from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
+from tests.unit.deployments.lifecycle.content.project import Project
+from workers.files.mounted import bundles_in, merge_back, merge_due, merge_for
+from workers.files.seeds import seed_note
+from workers.files.store import Store
+from workers.volume.folders import owner_folder, seed_of
+
+
+class Beside:
+    """A service whose successor has another file, and has been told to run beside it."""
+
+    def __init__(self, project: Project) -> None:
+        first = "    deploy: {update_config: {order: start-first}}\n    build: app\n"
+        project.write(compose_yaml=COMPOSE.replace("    build: app\n", first))
+        project.deploy()
+        self.project, self.old = project, project.serving("web")
+        self.store = Store.of(settings.DMS_HOME.root, project.owner.did)
+        self.volume = owner_folder(settings.DMS_HOME.root, project.owner.did) / "shop_config"
+        shutil.copytree(project.folder / "config", self.volume)
+        seed_note(self.volume, self.store, self.digest(self.old), (0, 0))
+        project.write(config__web_conf="threads = 4\n")
+        assert project.apply()
+        for _ in range(2):
+            deployment_advance(project.key)
+            project.work()
+        self.new = project.deployment.instances.get(name="web", current=False, status="running")
+
+    def digest(self, row: Allocation) -> str:
+        return bundles_in(row)[self.volume.name][1]
+
+    def start(self, row: Allocation) -> dict[str, str]:
+        if merge_due(row, self.volume, self.digest(row)):
+            merge_for(row, self.volume, self.store, lambda: None, (0, 0))
+        return self.files
+
+    @property
+    def files(self) -> dict[str, str]:
+        return {path.name: path.read_text() for path in Path(self.volume).iterdir()}
+
+
+@pytest.fixture
+def beside(written: Project) -> Beside:
+    return Beside(written)
+
+
+def test_an_outdated_instance_that_restarts_leaves_the_files_of_its_successor(beside: Beside) -> None:
+    assert beside.start(beside.new) == beside.start(beside.old) == {"web.conf": "threads = 4\n"}
+
+
+def test_a_successor_that_ends_before_it_takes_over_gives_the_files_back(beside: Beside) -> None:
+    beside.start(beside.new)
+    merge_back(beside.new, lambda: None)
+    assert beside.files == {"web.conf": "threads = 2\n"}
+
+
+def test_without_a_record_the_replaced_instance_says_what_the_volume_began_with(beside: Beside) -> None:
+    seed_of(beside.volume).unlink()
+    assert not merge_due(beside.old, beside.volume, beside.digest(beside.old))
+    assert beside.start(beside.new) == {"web.conf": "threads = 4\n"}
+
+
+def test_a_conflict_gets_a_line_on_the_timeline(beside: Beside) -> None:
+    (beside.volume / "web.conf").write_text("its own")
+    assert beside.start(beside.new)["web.conf.kept-1"] == "its own"
+    assert beside.new.events.latest("pk").text == (
+        "node1.web: in '/config', this version and the service both changed 'web.conf'; "
+        "the service's is now 'web.conf.kept-1'"
+    )

@@ -1,0 +1,111 @@
+"""Giving a machine up that does not come back: its work is ended as failed, it offers nothing, and can still return."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from dmsweb.accounts.services import user_create
+from node.actors.invocation import invoke
+from node.models import Node, Onboarding, Reservation
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
+
+
+@pytest.fixture
+def root() -> Identity:
+    return identity_for_user(user_create("root", admin=True))
+
+
+@pytest.fixture
+def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
+    """The host, and a further machine that has been seen just now; both are onboarded."""
+    host, further = world.make_node(), world.make_node()
+    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
+    node_beat(further, timezone.now(), starting=True)
+    return host, further
+
+
+def running_on(node: Node, host: Node) -> Deployment:
+    deployment = world.submit(
+        host,
+        world.make_owner(),
+        world.ensemble(
+            {"one": world.allocation("service")},
+            nodes={"here": {"allocations": ["one"], "peer": node.peer_id}},
+        ),
+    )
+    deployment_advance(deployment.pk)
+    row = deployment.allocations.get()
+    assert row.node == node
+    world.started(row)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    return deployment
+
+
+def end(host: Node, root: Identity, **payload: Any) -> dict[str, Any]:
+    return invoke(
+        identity=root, path="/dms/node/workers/end", payload=payload, source="rest", node=host
+    ).wire()
+
+
+def vanish(node: Node) -> None:
+    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
+    assert [lost.pk for lost in note_lost_nodes(timezone.now())] == [node.pk]
+
+
+def test_what_runs_on_a_lost_node_is_not_failed_and_is_told(two: tuple[Node, Node]) -> None:
+    host, further = two
+    deployment = running_on(further, host)
+    vanish(further)
+    row = Allocation.objects.select_related("node").get(deployment=deployment)
+    assert (row.status, row.standing) == ("running", "node lost")
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    node_beat(further, timezone.now())
+    assert Allocation.objects.select_related("node").get(pk=row.pk).standing == "running"
+    told = list(deployment.events.filter(kind="notice").values_list("text", flat=True))
+    assert [text.partition(": ")[2].partition(":")[0] for text in told] == [
+        f"{further.name} is lost, so it is unknown whether this still runs",
+        f"{further.name} is back",
+    ]
+
+
+def test_a_machine_that_is_there_or_is_the_host_is_not_given_up(
+    two: tuple[Node, Node], root: Identity
+) -> None:
+    for name, code in ((two[1].name, "node_is_there"), (two[0].name, "own_site")):
+        with pytest.raises(Refusal) as refused:
+            end(two[0], root, Node=name)
+        assert refused.value.code == code
+    assert Onboarding.objects.count() == 2
+
+
+def test_its_work_is_named_and_ended_only_when_that_is_said(two: tuple[Node, Node], root: Identity) -> None:
+    host, further = two
+    deployment = running_on(further, host)
+    vanish(further)
+    with pytest.raises(Refusal) as refused:
+        end(host, root, Node=further.name)
+    assert refused.value.code == "work_is_running"
+    assert "here.one is node lost" in refused.value.reasons[0].message
+    assert end(host, root, Node=further.name, Force=True) == {"Node": further.name, "Allocations": 1}
+    assert deployment_advance(deployment.pk) == states.FAILED
+    deployment.refresh_from_db()
+    assert deployment.reason == f"its node {further.name} was given up"
+    assert not Reservation.objects.filter(node=further).exists()
+    assert not Onboarding.objects.filter(node=further).exists()
+    further.refresh_from_db()
+    assert further.left_at is not None

@@ -1,0 +1,92 @@
+"""Deployments of a person with an account, what happens to them, and the notices that follow."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+from django.db.models import F
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.lifecycle.notice.lines import line_tell, lines_due
+from deployments.models import Deployment, DeploymentEvent
+from deployments.rules.failures import Cause
+from node.notice.models import Notice
+from tests.unit.deployments import updating, world
+from tests.unit.node.doorway import House
+
+SECRET = "hunter2-of-the-database"
+WHOLE_NODE = {"cpu": {"cores": 2}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
+ALWAYS = {"failure_recovery": "one_for_one", "restart": {"max": 1000}}
+
+
+def running(here: House, tree: dict[str, Any], owner: Identity | None = None, **asked: Any) -> Deployment:
+    """Submit an ensemble with the name `job`, and let it get as far as it can."""
+    row = world.submit(here.node, owner or here.person, tree | {"metadata": {"name": "job"}}, **asked)
+    updating.played(row)
+    return row
+
+
+def one(kind: str = "task", **changes: Any) -> dict[str, Any]:
+    """Return an ensemble with one allocation."""
+    return world.ensemble({"one": world.allocation(kind, **changes)})
+
+
+def completes(row: Deployment) -> None:
+    """Let the only task end well."""
+    world.ended(row.allocations.get(), "completed")
+    updating.played(row)
+
+
+def crashes(row: Deployment, name: str = "one", times: int = 1) -> None:
+    """Let an allocation fail in words that quote a secret, and start again if it may."""
+    for _ in range(times):
+        allocation = with_all(row.instances.filter(name=name).order_by("round")).last()
+        assert allocation_ended(allocation, Ending(Cause.EXIT_CODE, f"bad password {SECRET}", 3))
+        updating.played(row)
+
+
+def badly_updated(here: House, **members: Any) -> Deployment:
+    """Return a deployment whose second version, with these members, has failed."""
+    row = running(here, updating.tree(web=updating.service()))
+    updating.changed(row, updating.tree(web=updating.service(2, **members)) | {"metadata": {"name": "job"}})
+    deployment_advance(row.pk)
+    while not row.instances.filter(version__number=2).exclude(execution_id="").exists():
+        assert updating.worked(row)
+        deployment_advance(row.pk)
+    crashes(row, "web")
+    return row
+
+
+def passes(**time: float) -> None:
+    """Let time pass for the timelines."""
+    DeploymentEvent.objects.update(at=F("at") - timedelta(**time))
+
+
+def news() -> list[Notice]:
+    """Return the notices that the lines so far make, once they have waited."""
+    known = list(Notice.objects.values_list("pk", flat=True))
+    for line in lines_due(timezone.now() + timedelta(seconds=NUMBERS.notice_unseen_s)):
+        line_tell(line)
+    return list(Notice.objects.exclude(pk__in=known).order_by("pk"))
+
+
+def told() -> list[str]:
+    """Return the kind, title and text of each of those."""
+    return [said(row) for row in news()]
+
+
+def said(row: Notice) -> str:
+    """Return a notice in one line."""
+    return f"{row.kind}: {row.title}. {row.text}"
+
+
+def kinds() -> list[str]:
+    """Return their kinds."""
+    return [row.kind for row in news()]

@@ -1,0 +1,155 @@
+"""Each kind of notice, from its cause to real servers for mail and webhooks."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities import services
+from capabilities.models import Identity
+from deployments.billing.cost.services.budgets import budgets_warn
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.notice.limits import times_tell
+from dmsweb.accounts.mail import OWN
+from dmsweb.accounts.models import User
+from dmsweb.backup import tasks as backups
+from node.actors.invocation import invoke
+from node.alarm.services import grants_tell, sites_tell
+from node.firewall.rules.egress import Proof
+from node.firewall.services import record
+from node.models import Peer
+from node.notice.rules.kinds import ABOUT, Kind
+from node.outside import OUTSIDE
+from node.peers.rules.delivery import Unreachable
+from node.workers.services import beat, newly_lost
+from tests.support.backups import set_up_repository
+from tests.support.receivers import HOST, Mails, Webhooks
+from tests.unit.deployments import updating
+from tests.unit.deployments.billing.cost.books import Partner, charged
+from tests.unit.deployments.lifecycle.notice import causes
+from tests.unit.deployments.lifecycle.notice.causes import ALWAYS, completes, crashes, one, running
+from tests.unit.deployments.played_site import Provider, known
+from tests.unit.dmsweb.notice.conftest import work
+from tests.unit.node.doorway import House
+from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.other_site import reachable
+from workers.files.web import ALLOWED_VARIABLE
+from workers.tasks import monitor, peers
+
+DAY_S = 86_400
+
+
+def ask(who: Identity, path: str, **members: Any) -> dict[str, Any]:
+    return invoke(identity=who, path=path, payload=members, source="web").wire()
+
+
+def trouble_with_work(site: House) -> None:
+    """Cause each notice about a deployment once: all for `person`, but that for `root` with whom one is shared."""
+    first = running(site, one(resources=causes.WHOLE_NODE))
+    waiting = running(site, one() | {"max_runtime": "10h"}, queue=True)
+    completes(first)
+    deployment_advance(waiting.pk, has_room=True)
+    updating.played(waiting)
+    times_tell(timezone.now() + timedelta(hours=9))
+    crashes(running(site, one()))
+    crashes(running(site, one("service", **ALWAYS)), times=9)
+    shared = causes.badly_updated(site)
+    ask(site.person, "/dms/node/deployment/share", ID=shared.pk, With="root", Level="see")
+    ask(site.root, "/dms/node/drain", Move=True)
+    site.node.refresh_from_db()
+    assert shared.pk in notices_give(site.node, timezone.now())
+    updating.played(shared)
+    causes.news()
+
+
+def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> None:
+    """Cause each notice for operators once."""
+    set_up_repository(folder)
+    shutil.rmtree(folder)
+    ask(site.root, "/dms/backup/start")
+    backups.work()
+    patch.setattr(OUTSIDE, "probe", StillProbe(usage(disk_free_bytes=GIB)))
+    monitor.sample()
+    beat(make_node(), timezone.now() - timedelta(minutes=2), starting=True)
+    newly_lost(timezone.now() - timedelta(minutes=1))
+    record(site.node, Proof(False, "a guest has reached the host"))
+    monitor.troubles()
+    services.grant(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
+    grants_tell(timezone.now() + timedelta(days=90))
+    there = Provider()
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 99
+    with reachable(there.other):
+        known(site, there)
+        peers.greet_back(Peer.objects.get().pk)
+    sites_tell(timezone.now() + timedelta(minutes=5), with_lost_work=())
+
+
+def news_of_money(site: House) -> None:
+    """Cause a notice about a budget for `person`, and one about a contract and a statement for operators."""
+    lab, before = Partner(site.node), timezone.now() - timedelta(seconds=1)
+    lab.sends(lab.proposal())
+    charged(lab.did, before - timedelta(days=40), 3_600).save()
+    lab.signs(lab.claim())
+    charged(lab.did, before, 0, given=False, owner=site.person, per_s=0).save()
+    ask(site.root, "/dms/node/cost/budget/set", For="person", Amount="1 EUR")
+    budgets_warn(timezone.now())
+
+
+def listen(site: House, hooks: Webhooks) -> dict[str, str]:
+    """Let both people take all kinds by mail and by webhook; return their signing secrets."""
+    secrets = {}
+    for who in (site.root, site.person):
+        User.objects.filter(pk=who.user_id).update(email=f"{who}@example.org")
+        secrets[who.name] = ask(who, "/dms/notice/channel/add", Name="hook", SecretURL=hooks.url)["Secret"]
+        kinds = [kind for kind in Kind if who is site.root or not ABOUT[kind].operators]
+        ask(who, "/dms/notice/channel/set", Name="mail", Kinds=kinds)
+    return secrets
+
+
+@pytest.mark.long
+def test_each_kind_reaches_servers_that_were_down_and_a_repeat_has_the_same_id(
+    site: House, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    settings.EMAIL_BACKEND, settings.FIREWALL = OWN, False
+    monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
+    with Webhooks() as hooks, Mails() as mails:
+        ask(site.root, "/dms/site/settings/set", **mails.settings)
+        secrets = listen(site, hooks)
+        hooks.down()
+        mails.down()
+        trouble_with_work(site)
+        settings.FIREWALL = True
+        trouble_with_site(site, monkeypatch, tmp_path / "repository")
+        news_of_money(site)
+        work()
+
+        # The servers come back and read what arrives, but do not confirm it at first.
+        hooks.status, mails.reply = 503, "451 later"
+        hooks.up()
+        mails.up()
+        work(60)
+        unconfirmed, unconfirmed_mails = list(hooks.got), list(mails.got)
+        hooks.got.clear()
+        mails.got.clear()
+        hooks.status, mails.reply = 204, "250 OK"
+        work(3_600)
+        work(DAY_S)
+
+    documents = [got.verified(secrets[got.document["data"]["to"]]) for got in hooks.got]
+    assert sorted(one["type"] for one in documents) == sorted(Kind)
+    assert unconfirmed
+    assert {(got.id, got.body) for got in unconfirmed} <= {(got.id, got.body) for got in hooks.got}
+    assert len(mails.got) == len(Kind)
+    for data in (document["data"] for document in documents):
+        (mail,) = (got for got in mails.got if data["id"] in got["Message-ID"])
+        assert data["title"] in mail["Subject"]
+        assert mail["To"] == f"{data['to']}@example.org"
+    assert unconfirmed_mails
+    assert {one["Message-ID"] for one in unconfirmed_mails} <= {one["Message-ID"] for one in mails.got}
+    assert causes.SECRET not in str(documents) + "".join(one.get_content() for one in mails.got)

@@ -1,0 +1,331 @@
+"""What the owner of a deployment is told, and what stays quiet."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import connection
+from django.test import Client
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
+from deployments.lifecycle.allocation.services.idle import idle_gpus
+from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.notice import lines
+from deployments.models import Deployment, DeploymentEvent
+from deployments.services.stop import overdue_stop, stop_ask
+from node.actors.invocation import invoke
+from node.capability.rules.preferences import IDLE_GPUS
+from node.models import Node, Notice
+from tests.unit.deployments import played_site, updating, world
+from tests.unit.deployments.lifecycle.allocation.test_idle_gpus import samples
+from tests.unit.deployments.lifecycle.notice import causes
+from tests.unit.deployments.lifecycle.notice.causes import (
+    ALWAYS,
+    WHOLE_NODE,
+    completes,
+    crashes,
+    kinds,
+    one,
+    passes,
+    running,
+    told,
+)
+from tests.unit.deployments.played_site import CHANGING, Provider
+from tests.unit.node.doorway import House
+from workers.volume.limits import disk_warn
+
+pytestmark = pytest.mark.django_db
+FAILED = "failed: job has failed. one failed: exit code 3."
+
+
+def browser(site: House, who: str = "person") -> Client:
+    client = Client()
+    client.force_login(getattr(site, who).user)
+    return client
+
+
+def test_an_end_is_told_once_after_a_wait_and_leads_to_its_page(site: House) -> None:
+    completes(running(site, one()))
+    assert lines.lines_due(timezone.now() - timedelta(seconds=1)) == []
+    (line,) = lines.lines_due(timezone.now() + timedelta(minutes=1))
+    (notice,) = causes.news()
+    assert (notice.to, notice.kind, notice.title) == (site.person, "ended", "job has completed")
+    assert browser(site).get(notice.path, follow=True).status_code == 200
+    Notice.objects.all().delete()
+    lines.line_tell(line)
+    assert not Notice.objects.exists()
+
+
+def test_a_failure_is_one_notice_without_the_words_of_the_workload(site: House) -> None:
+    row = running(site, one())
+    crashes(row)
+    assert causes.SECRET in row.reason
+    assert told() == [FAILED]
+
+
+def test_a_worker_that_dies_while_it_tells_loses_nothing(
+    site: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    crashes(running(site, one()))
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
+        patch.setattr(lines, "notify", lambda *_, **__: 1 / 0)
+        told()
+    assert told() == [FAILED]
+
+
+def test_a_deployment_without_a_place_has_failed(site: House) -> None:
+    running(site, one(resources=WHOLE_NODE | {"cpu": {"cores": 64}}))
+    assert told() == ["failed: job has failed. It has got no place."]
+
+
+@pytest.mark.parametrize(
+    ("who", "path", "headers", "quiet"),
+    [
+        ("person", "/api/v1/deployments/{}/", {"User-Agent": "dms-cli"}, True),
+        ("person", "/deployments/{}/", {"X-Live": "1"}, True),
+        ("person", "/deployments/{}/head/?tab=files", {"X-Live": "1"}, True),
+        ("person", "/deployments/{}/", {"X-Live": "hidden"}, False),
+        ("person", "/api/v1/deployments/{}/", {"User-Agent": "a-dashboard"}, False),
+        ("root", "/deployments/{}/", {}, False),
+    ],
+)
+def test_only_the_owner_at_a_terminal_or_a_page_in_front_counts_as_watching(
+    site: House, who: str, path: str, headers: dict[str, str], quiet: bool
+) -> None:
+    row = running(site, one())
+    crashes(row)
+    assert browser(site, who).get(path.format(row.pk), headers=headers, follow=True).status_code == 200
+    assert told() == ([] if quiet else [FAILED])
+
+
+def test_a_watcher_who_left_before_the_end_is_told(site: House) -> None:
+    row = running(site, one())
+    assert browser(site).get(f"/api/v1/deployments/{row.pk}/", headers={"User-Agent": "dms-cli"}).json()
+    crashes(row)
+    assert told() == [FAILED]
+
+
+@pytest.mark.parametrize("who", ["person", "root"])
+@pytest.mark.parametrize("whole", [True, False])
+def test_a_stop_is_told_unless_the_owner_asked_for_it(site: House, who: str, whole: bool) -> None:
+    row, asker = running(site, one("service")), getattr(site, who)
+    if whole:
+        invoke(identity=asker, path="/dms/node/deployment/shutdown", payload={"ID": row.pk}, source="web")
+    else:
+        allocation_stop_ask(row.allocations.get(), actor=asker.did, name=who)
+    updating.played(row)
+    cause = "shutdown asked for by root" if whole else "root asked to stop here.one"
+    assert row.completed_at is not None
+    assert told() == ([] if who == "person" else [f"ended: job was stopped. Cause: {cause}."])
+
+
+@pytest.mark.parametrize(
+    ("kind", "title"), [("service", "ended: job was stopped"), ("task", "failed: job has failed")]
+)
+def test_the_end_of_its_time_is_told_also_after_an_earlier_stop_by_the_owner(
+    site: House, kind: str, title: str
+) -> None:
+    row = running(site, one(kind) | {"max_runtime": "1h"})
+    stop_ask(row, "enough", actor=site.person.did)
+    updating.played(row)
+    invoke(identity=site.person, path="/dms/node/deployment/start", payload={"ID": row.pk}, source="web")
+    updating.played(row)
+    assert told() == []
+    overdue_stop(site.node, timezone.now() + timedelta(hours=2))
+    updating.played(row)
+    assert told() == [f"{title}. Cause: it has run for 3600 s, its max_runtime."]
+
+
+def test_a_crash_loop_is_one_notice_and_a_new_one_after_a_calm_hour(site: House) -> None:
+    row = running(site, one("service", **ALWAYS))
+    crashes(row, times=12)
+    (notice,) = told()
+    assert notice.startswith("restarting: job keeps restarting. one has failed 7 times in ")
+    assert notice.endswith("most recently: exit code 3.")
+    for _ in range(3):
+        passes(minutes=40)
+        crashes(row)
+        assert told() == []
+    passes(minutes=61)
+    for expected in ([], [], ["restarting"]):
+        crashes(row)
+        assert kinds() == expected
+        passes(minutes=5)
+
+
+def test_a_loop_that_uses_up_its_restarts_is_only_told_as_failed(site: House) -> None:
+    row = running(site, one("service", failure_recovery="one_for_one"))
+    for _ in range(NUMBERS.allocation_restarts_max):
+        crashes(row)
+        assert told() == []
+    crashes(row)
+    assert told() == [FAILED]
+
+
+def test_copies_that_each_crash_once_are_no_loop(site: House) -> None:
+    row = running(site, world.ensemble({name: world.allocation("service", **ALWAYS) for name in "abc"}))
+    for name in "abc":
+        crashes(row, name)
+        passes(minutes=2)
+    assert told() == []
+
+
+def test_a_service_that_stays_down_is_told_again_after_somebody_has_started_it(site: House) -> None:
+    row = running(site, world.ensemble({name: world.allocation("service") for name in ("one", "two")}))
+    crashes(row)
+    assert told() == [
+        "failed: job has failed in part. one failed: exit code 3. It stays down, and the rest goes on."
+    ]
+    allocation_start_ask(row.allocations.get(name="one"), actor=site.person.did, name="person")
+    updating.played(row)
+    crashes(row)
+    assert kinds() == ["failed"]
+    crashes(row, "two")
+    assert (row.status, told()) == ("Failed", [])
+
+
+def test_an_update_that_fails_is_told_as_gone_back_and_nothing_else(site: House) -> None:
+    row = causes.badly_updated(site)
+    assert (row.status, row.version.number) == ("Running", 1)
+    assert told() == [
+        "went_back: job went back to version 1. Version 2 did not come up. web failed: exit code 3."
+    ]
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+def test_an_update_that_pauses_after_its_failure_is_one_notice(site: House, order: str) -> None:
+    causes.badly_updated(site, update={"failure_action": "pause", "order": order})
+    (notice,) = told()
+    assert notice.startswith("failed: job has paused its update. Version 2 did not come up.")
+
+
+def test_an_update_that_works_is_quiet(site: House) -> None:
+    row = running(site, updating.tree(web=updating.service()))
+    updating.changed(row, updating.tree(web=updating.service(2)))
+    updating.played(row)
+    assert (row.version.number, told()) == (2, [])
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_leaving_the_queue_is_told_when_it_gets_a_place(site: House, cancelled: bool) -> None:
+    first = running(site, one(resources=WHOLE_NODE), site.root)
+    row = running(site, one(), queue=True)
+    assert row.queued_at is not None
+    if cancelled:
+        stop_ask(row, "cancelled", actor=site.person.did)
+    stop_ask(first, "enough", actor=site.root.did)
+    updating.played(first)
+    deployment_advance(row.pk, has_room=True)
+    updating.played(row)
+    assert told() == ([] if cancelled else ["left_queue: job has left the queue. It runs now."])
+
+
+@pytest.mark.parametrize("drain", [{"Move": True}, {"NoticeSeconds": 600}])
+def test_all_tries_to_leave_a_drained_node_are_one_notice(site: House, drain: dict[str, Any]) -> None:
+    row = running(site, one("service"))
+    invoke(identity=site.root, path="/dms/node/drain", payload=drain, source="web", node=site.node)
+    site.node.refresh_from_db()
+    for _ in range(3):
+        notices_give(site.node, timezone.now())
+        updating.played(row)
+        row.updates.update(changed_at=timezone.now() - timedelta(hours=1))
+    assert row.events.filter(news="evicted").count() > 1
+    (notice,) = told()
+    assert notice.startswith("must_move: job has to move. The owners of ")
+    assert ("Save your work" in notice) == ("NoticeSeconds" in drain)
+
+
+def test_a_disk_limit_that_comes_near_is_one_notice(site: House) -> None:
+    allocation = running(site, one()).allocations.get()
+    for used in (50, 81, 96):
+        disk_warn(allocation, used, 100, lambda: f"the folder /{causes.SECRET}")
+    text = "one has written 80 % of the disk that it may use. At the limit it ends."
+    assert told() == [f"nearly_used: job has nearly filled its disk. {text}"]
+
+
+@pytest.mark.parametrize("hours", [0, 2])
+def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: int) -> None:
+    allocation = running(site, one()).allocations.get()
+    Node.objects.update(preferences={IDLE_GPUS: hours})
+    samples(allocation, timezone.now(), 0)
+    idle_gpus(site.node, timezone.now(), remote=False)
+    text = "one does not use its GPUs. It ends in 2 h unless it computes by then."
+    assert told() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
+
+
+@pytest.mark.sqlite
+def test_the_sweep_does_not_read_the_lines_that_were_told() -> None:
+    with CaptureQueriesContext(connection) as queries:
+        lines.lines_due(timezone.now())
+    with connection.cursor() as cursor:
+        plan = cursor.execute(f"EXPLAIN QUERY PLAN {queries[0]['sql']}").fetchall()
+    assert "deployment_events_untold" in str(plan)
+
+
+def test_the_failed_runs_of_a_schedule_are_one_notice_until_one_completes(site: House) -> None:
+    found = []
+    for end in (completes, crashes, crashes, completes, crashes):
+        end(running(site, one(), series="schedule:1"))
+        found.append(kinds())
+    assert found == [[], ["failed"], [], [], ["failed"]]
+
+
+@pytest.mark.parametrize("columns", [{"series": "array:1"}, {"site": "did:key:zOther"}])
+def test_tasks_of_arrays_and_jobs_of_other_sites_leave_nothing_to_tell(
+    site: House, columns: dict[str, str]
+) -> None:
+    row = running(site, one())
+    Deployment.objects.update(**columns)
+    world.ended(row.allocations.get(), "exit_code", 1)
+    assert DeploymentEvent.objects.exclude(news=None).exists()
+    assert not DeploymentEvent.objects.filter(untold=True).exists()
+
+
+def test_a_deleted_deployment_is_quiet(site: House) -> None:
+    row = running(site, one())
+    crashes(row)
+    invoke(identity=site.person, path="/dms/node/deployment/delete", payload={"ID": row.pk}, source="web")
+    assert told() == []
+
+
+def reported(there: Provider, row: Deployment, **facts: Any) -> None:
+    report = there.report(row.pk)
+    report["Allocations"][0] |= facts
+    played_site.reports(there, row, report)
+    deployment_advance(row.pk)
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+@pytest.mark.parametrize("release", [CHANGING])
+class TestOnAnotherSite:
+    def test_a_failure_is_told_without_the_words_of_the_provider(self, here: House, there: Provider) -> None:
+        row = played_site.running(here, there)
+        reported(there, row, status="failed", reason=causes.SECRET, detail=causes.SECRET)
+        played_site.steps(row)
+        assert told() == ["failed: one has failed. one failed: unknown cause."]
+
+    def test_a_crash_loop_is_one_notice(self, here: House, there: Provider) -> None:
+        row = played_site.running(here, there)
+        for attempt in range(2, 12):
+            reported(there, row, status="pending", attempt=attempt, reason="oom_killed")
+            reported(there, row, attempt=attempt)
+        (notice,) = told()
+        assert notice.startswith("restarting: ")
+        assert notice.endswith("killed for memory.")
+
+    def test_the_notice_of_its_owners_is_passed_on(self, here: House, there: Provider) -> None:
+        row = played_site.running(here, there, allocations={"one": world.allocation()})
+        reported(there, row, must_leave="box is for its owners from Mon 08:00 UTC")
+        assert kinds() == ["must_move"]
+
+    def test_work_on_a_lost_site_has_to_move(self, here: House, there: Provider) -> None:
+        played_site.running(here, there, spec={"failure_recovery": "redeploy"})
+        played_site.silent_for(timedelta(minutes=5))
+        (notice,) = told()
+        assert notice.startswith("must_move: one has to move. Its machine is lost")

@@ -1,0 +1,63 @@
+"""What a node's owner must allow is asked of each node that bids, not of the one where an ensemble is handed in."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.models import Bid
+from deployments.placement.bids.rules.request import Requested
+from deployments.remote.services.received_requests import request_answer
+from deployments.rules import states
+from node.models import Allowance
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.world import parse_or_refuse
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def privileged() -> dict[str, Any]:
+    execution = {"type": "docker", "image": "x:1", "privileged": True}
+    return world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
+
+
+def on_the_host() -> dict[str, Any]:
+    volumes = [{"type": "local", "src": "/etc", "mountpoint": "/data"}]
+    return world.ensemble({"one": world.allocation(volumes=volumes)})
+
+
+def test_a_node_that_allows_it_takes_what_the_host_would_not() -> None:
+    host, other = world.make_node(), world.make_node()
+    Allowance.objects.create(node=other, allowance="privileged")
+    deployment = world.submit(host, world.make_owner(), privileged())
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert deployment.allocations.get().node == other
+
+
+def test_where_nobody_else_could_take_it_it_is_refused_at_once() -> None:
+    with pytest.raises(Refusal) as refused:
+        world.submit(world.make_node(), world.make_owner(), privileged())
+    assert refused.value.code == "confinement"
+
+
+@pytest.mark.parametrize(("tree", "name"), [(privileged, "privileged"), (on_the_host, "host_paths")])
+def test_another_site_is_told_what_is_not_allowed_here(tree: Any, name: str) -> None:
+    node, other = world.make_node(), world.make_owner("orchestrator")
+    ensemble, _ = parse_or_refuse(tree())
+    for number, allowed in enumerate(([], [name]), 1):
+        for item in allowed:
+            Allowance.objects.create(node=node, allowance=item)
+        request_answer(other, Requested.of(ensemble).document("ab" * 32, number), timezone.now())
+    refused, offered = Bid.objects.order_by("pk")
+    assert [reason["check"] for reason in refused.reasons] == [f"confinement.{name}"]
+    assert offered.verdict == Bid.Verdict.OFFERED

@@ -1,0 +1,120 @@
+"""Equal machines share what each of them could take alone."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.models import Bid
+from deployments.placement.plan.services import plan
+from deployments.rules import states
+from node.machine.rules.gpus import Gpu
+from node.models import Node, Onboarding
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What this machine happens to have free is not the test's business."""
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+@pytest.fixture
+def node() -> Node:
+    return world.make_node()
+
+
+@pytest.fixture
+def owner() -> Identity:
+    return world.make_owner()
+
+
+def other_machine(cores: int) -> Node:
+    """Another node of this site."""
+    made = world.make_node(cpu_centicores=cores * 100)
+    Node.objects.filter(pk=made.pk).update(created_at=timezone.now() + timedelta(seconds=1))
+    return made
+
+
+def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: Node, owner: Identity) -> None:
+    other = other_machine(2)
+    tree = world.ensemble({"one": world.allocation("service"), "two": world.allocation("service")})
+    for item in tree["allocations"].values():
+        item["resources"] = {"cpu": {"cores": 1.5}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
+    tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
+    planned = plan(owner=owner, node=node, ensemble=tree)
+    assert planned.placeable
+    assert {item["peer"] for item in planned.placements} == {node.name, other.name}
+    made = world.submit(node, owner, tree)
+    deployment_advance(made.pk)
+    assert {row.node for row in made.allocations.all()} == {node, other}
+    third = world.submit(node, owner, tree)
+    deployment_advance(third.pk)
+    third.refresh_from_db()
+    assert third.status == states.FAILED
+
+
+def test_two_nodes_that_want_the_same_port_go_to_two_machines(node: Node, owner: Identity) -> None:
+    other = other_machine(2)
+    docker: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
+    tree = world.ensemble(
+        {"one": world.allocation("service", **docker), "two": world.allocation("service", **docker)}
+    )
+    tree["nodes"] = {
+        name: {
+            "allocations": [its],
+            "ports": [{"public": 20_000, "private": 80, "allocation": its}],
+        }
+        for name, its in (("a", "one"), ("b", "two"))
+    }
+    made = world.submit(node, owner, tree)
+    deployment_advance(made.pk)
+    made.refresh_from_db()
+    assert {row.node for row in made.allocations.all()} == {node, other}, made.reasons
+
+
+def gpu_nodes(*names: str, **gpu: Any) -> dict[str, Any]:
+    resources = {
+        "cpu": {"cores": 0.1}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}, "gpus": [gpu or {"vendor": "NVIDIA"}],
+    }  # fmt: skip
+    return {
+        "allocations": {name: world.allocation("service", resources=resources, **DOCKER) for name in names},
+        "nodes": {f"on-{name}": {"allocations": [name]} for name in names},
+    }
+
+
+def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(node: Node, owner: Identity) -> None:
+    other = other_machine(2)
+    for number, one in enumerate((node, other)):
+        card = Gpu(0, "NVIDIA", "A100", f"GPU-{number}", "0000:01:00.0", 40 << 30)
+        Onboarding.objects.filter(node=one).update(gpus=[card.document()])
+    tree = gpu_nodes("a", "b")
+    planned = plan(owner=owner, node=node, ensemble=tree)
+    assert {item["peer"] for item in planned.placements} == {node.name, other.name}, planned.reasons
+    made = world.submit(node, owner, tree)
+    assert deployment_advance(made.pk) == states.PROVISIONING
+    assert {row.node for row in made.allocations.all()} == {node, other}
+    lost = Bid.objects.filter(verdict=Bid.Verdict.LOST).values_list("why", flat=True)
+    assert {why["check"] for why in lost} == {"capacity"}
+    assert {(why["needed"], why["available"]) for why in lost} == {
+        ("the GPUs of 2 nodes", "the GPUs of 1 node")
+    }
+
+
+def test_three_nodes_with_gpus_do_not_go_to_two_machines_with_one_each(node: Node, owner: Identity) -> None:
+    for number, one in enumerate((node, other_machine(2))):
+        card = Gpu(0, "NVIDIA", "A100", f"GPU-{number}", "0000:01:00.0", 40 << 30)
+        Onboarding.objects.filter(node=one).update(gpus=[card.document()])
+    made = world.submit(node, owner, gpu_nodes("a", "b", "c"))
+    assert deployment_advance(made.pk) == states.FAILED
+    made.refresh_from_db()
+    assert {reason["check"] for reason in made.reasons} == {"gpus"}

@@ -1,0 +1,49 @@
+"""Sites of earlier releases are not asked for what they do not know, and refuse it if they are."""
+
+from __future__ import annotations
+
+import pytest
+from django.utils import timezone
+
+from capabilities.key.rules.did import did_of
+from capabilities.key.rules.keys import PrivateKey
+from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.placement.bids.services import rounds
+from node.models import Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.world import parse_or_refuse
+
+
+def requested(**execution: object) -> Requested:
+    allocation = world.allocation("service")
+    allocation["execution"] |= execution
+    return Requested.of(parse_or_refuse(world.ensemble({"one": allocation}))[0])
+
+
+def site(version: str, *, greeted: bool = True) -> Peer:
+    did = did_of(PrivateKey.generate().public)
+    return Peer.objects.create(
+        did=did, name=did[-8:], version=version, greeted_at=timezone.now() if greeted else None
+    )
+
+
+@pytest.mark.django_db
+def test_a_site_is_asked_only_for_what_its_release_knows(monkeypatch: pytest.MonkeyPatch) -> None:
+    world.make_node()
+    monkeypatch.setattr(rounds, "may_ask", lambda *_: True)
+    old, present, new = site(""), site("0.2.0"), site("", greeted=False)
+    every = {old.did, present.did, new.did}
+    assert set(rounds.sites_to_ask(requested())[0]) == every
+    asked, silent = rounds.sites_to_ask(requested(pull_policy="always"))
+    # A site that has not answered a hello yet may run any release: it refuses what it does not know.
+    assert set(asked) == every - {old.did}
+    assert silent == {old.did: "it runs an earlier release, and pull_policy needs release 0.2.0"}
+
+
+def test_what_a_release_does_not_know_reads_as_an_allowance_that_nobody_has_given() -> None:
+    document = requested(registry_login={"username": "me", "password": "secret"}).document("x", 1)
+    node = document["Request"][0]["V1"]
+    assert node["Allowances"] == ["registry_login"]
+    assert RequestedNode.parse(node).later_features == {"registry_login"}
+    later = RequestedNode.parse(node | {"Allowances": ["of_a_later_release"]})
+    assert [name for name, _ in later.allowances] == ["of_a_later_release"]

@@ -1,0 +1,140 @@
+"""What a machine cannot do: it declines an image for another platform, and names limits that it cannot apply."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.entry.api.allocations import AllocationSerializer
+from deployments.models import Allocation, Bid
+from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.placement.bids.services.bidding import offers
+from deployments.spec.ensemble import parse_document
+from node.machine.rules.engines import Traits
+from node.models import Node
+from tests.support.reports import allocation_started
+from tests.unit.deployments import world
+
+APP = {"type": "docker", "image": "app"}
+STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
+
+
+def requested(platform: str) -> Requested:
+    execution: dict[str, Any] = {"type": "docker", "image": "app", "platform": platform}
+    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+    return Requested.of(parse_document(tree).required())
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(
+    ("platform", "known", "declines"),
+    [
+        ("linux/arm64", ["386", "amd64"], True),
+        ("linux/arm64/v8", ["amd64", "arm64"], False),
+        ("linux/x86_64", ["amd64"], False),
+        ("linux", ["amd64"], False),
+        ("linux/arm64", None, False),
+    ],
+)
+def test_the_platform_of_an_image(platform: str, known: list[str] | None, declines: bool) -> None:
+    node = world.make_node()
+    node.executors = {"docker": {"available": True, "platforms": known}}
+    Node.objects.filter(pk=node.pk).update(executors=node.executors)
+    asked = requested(platform)
+    # Another site reads the same from the message.
+    heard = RequestedNode.parse(asked.nodes[0].document())
+    assert [name for name, _ in heard.platforms] == [platform]
+    (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+    assert [reason["check"] for reason in reasons] == (["platform"] if declines else [])
+    if declines:
+        assert reasons[0]["path"] == "allocations.web.execution.platform"
+        assert reasons[0]["available"] == "linux/386, linux/amd64"
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("podman", [True, False])
+@pytest.mark.parametrize(
+    ("members", "path", "hint"),
+    [
+        ({"execution": {**APP, "links": ["db:mysql"]}}, "execution.links", "aliases"),
+        (
+            {"volume": [STORE, {**STORE, "mount_destination": "/b", "subpath": "b"}]},
+            "volume[1].subpath",
+            "whole",
+        ),
+    ],
+)
+def test_a_node_declines_what_its_engine_cannot_do(
+    podman: bool, members: dict[str, Any], path: str, hint: str
+) -> None:
+    node = world.make_node()
+    node.executors = {"docker": {"available": True, "cannot": list(Traits(podman=podman).cannot)}}
+    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=APP) | members})
+    own, owner = Requested.of(parse_document(tree).required()), world.make_owner()
+    assert [place for _, place in own.nodes[0].abilities] == [f"allocations.web.{path}"]
+    for asked in (own, Requested.parse(own.document("id", 1))):
+        (reasons,) = offers(node, asked, None, owner=owner).values()
+        assert [(one["check"], hint in one["hint"]) for one in reasons] == [("engine", True)] * podman
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("works", [True, False])
+def test_a_guest_can_demand_kvm(works: bool) -> None:
+    node = world.make_node()
+    node.executors = {"vm": {"available": True, "platforms": ["kvm"] if works else []}}
+    Node.objects.filter(pk=node.pk).update(executors=node.executors)
+    execution = {"type": "vm", "image": "/a/disk", "kvm": True}
+    ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
+    asked = Requested.of(parse_document(ensemble).required())
+    assert RequestedNode.parse(asked.nodes[0].document()).platforms[0][0] == "kvm"
+    owner = world.make_owner()
+    (reasons,) = offers(node, asked, None, owner=owner).values()
+    assert [reason["path"] for reason in reasons] == ([] if works else ["allocations.a.execution.kvm"])
+    if not works:
+        del execution["kvm"]
+    deployment_advance(world.submit(node, owner, ensemble).pk)
+    assert Bid.objects.get().bid["Terms"]["Guests"] == ("kvm" if works else "emulated")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("there", [True, False])
+def test_a_guest_can_demand_uefi(there: bool) -> None:
+    node = world.make_node()
+    node.executors = {"vm": {"available": True, "platforms": ["uefi"] if there else []}}
+    Node.objects.filter(pk=node.pk).update(executors=node.executors)
+    execution = {"type": "vm", "image": "/a/disk", "uefi": True}
+    ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
+    asked = Requested.of(parse_document(ensemble).required())
+    assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
+    (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+    assert ["apt install ovmf" in reason["hint"] for reason in reasons] == ([] if there else [True])
+
+
+@pytest.mark.django_db
+def test_a_guest_without_docker_has_no_ports() -> None:
+    node = world.make_node()
+    node.executors = {"vm": {"available": True, "platforms": ["alone"]}}
+    Node.objects.filter(pk=node.pk).update(executors=node.executors)
+    tree = world.ensemble(
+        {"a": world.allocation(executor="vm", execution={"type": "vm", "image": "/a/disk"})}
+    )
+    for ports, checks in (([], []), ([{"public": 0, "private": 22, "allocation": "a"}], ["port"])):
+        tree["nodes"]["here"]["ports"] = ports
+        asked = Requested.of(parse_document(tree).required())
+        (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+        assert [reason["check"] for reason in reasons] == checks
+
+
+@pytest.mark.django_db
+def test_what_the_node_could_not_do_stands_at_the_allocation() -> None:
+    deployment = world.submit(
+        world.make_node(), world.make_owner(), world.ensemble({"a": world.allocation()})
+    )
+    deployment_advance(deployment.pk)
+    rows = Allocation.objects.select_related("deployment", "owner", "node__identity")
+    notes = ["the container engine cannot limit CPU", "its labels are not set"]
+    assert allocation_started(rows.get(), priv_addr="", started_at=timezone.now(), notes=notes)
+    assert AllocationSerializer(rows.get()).data["notes"] == "\n".join(notes)

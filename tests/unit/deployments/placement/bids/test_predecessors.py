@@ -1,0 +1,217 @@
+"""Bids, plans, the queue, quotas and other sites count what a predecessor holds as room for its successor."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments import gate
+from deployments.engine.advance import deployment_advance
+from deployments.given import read_given
+from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services import rounds
+from deployments.placement.bids.services.predecessors import claimant_of, verified_predecessors
+from deployments.placement.plan.services import plan
+from deployments.placement.price.services import limit_set
+from deployments.placement.queue.services import queue
+from deployments.placement.queue.services.endings import endings
+from deployments.placement.queue.services.holdings import holdings_on
+from deployments.placement.quota.services import demand_in, enforce, quota_set, used_by
+from deployments.remote.messages import BidRequestMessage
+from deployments.remote.services.received_requests import request_answer
+from deployments.storage.volume.places import places_of
+from node.machine.services import ledger
+from node.models import Node, Peer, Reservation, Volume
+from node.outside import OUTSIDE
+from node.volume.people import person_key
+from tests.unit.deployments import played_site, world
+from tests.unit.deployments.played_orchestrator import commit
+from tests.unit.deployments.played_site import Provider
+from tests.unit.node.doorway import House
+
+pytestmark = pytest.mark.django_db
+OLD, NEW = "ab" * 32, "cd" * 32
+ALICE, BOB = "a" * 16, "b" * 16
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Node:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    return world.make_node()
+
+
+@pytest.fixture
+def owner(node: Node) -> Identity:
+    return world.make_owner()
+
+
+def tree(cores: float, *public: int, **root: Any) -> dict[str, Any]:
+    """Return an ensemble of one service. The node has two cores."""
+    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web"})
+    service["resources"]["cpu"] = {"cores": cores}
+    made = world.ensemble({"web": service}, **root)
+    ports = [
+        {"public": port, "private": 80 + number, "allocation": "web"} for number, port in enumerate(public)
+    ]
+    made["nodes"]["here"]["ports"] = ports
+    return made
+
+
+def deployed(
+    node: Node, owner: Identity, given: dict[str, Any], *after: Deployment, **asked: Any
+) -> Deployment:
+    row = world.submit(node, owner, given, **asked)
+    Deployment.objects.filter(pk=row.pk).update(predecessors=[one.pk for one in after])
+    deployment_advance(row.pk)
+    row.refresh_from_db()
+    return row
+
+
+def running(node: Node, owner: Identity, given: dict[str, Any], **asked: Any) -> Deployment:
+    row = deployed(node, owner, given, **asked)
+    assert world.started(row.allocations.get())
+    return row
+
+
+def test_a_successor_is_placed_on_a_full_node_with_the_same_ports(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(2, 20_000, 0))
+    assert not deployed(node, owner, tree(2)).allocations.exists()
+    new = deployed(node, owner, tree(2, 20_000, 0), old)
+    assert new.allocations.get().ports == old.allocations.get().ports
+    assert Reservation.objects.get(deployment_id=new.pk).predecessors == [old.pk]
+
+
+def test_a_plan_counts_the_room_of_what_it_would_replace(node: Node, owner: Identity) -> None:
+    quota_set(owner, {"deployments": 1})
+    running(node, owner, tree(2, 20_000))
+    assert not plan(owner=owner, node=node, ensemble=tree(2, 20_000)).placeable
+    assert plan(owner=owner, node=node, ensemble=tree(2, 20_000), replace_same=True).placeable
+    assert not plan(owner=owner, node=node, ensemble=tree(2), name="other", replace_same=True).placeable
+
+
+def test_a_replacement_has_a_price_although_the_node_is_full(node: Node, owner: Identity) -> None:
+    running(node, owner, tree(2))
+    limit_set(owner, {"amount": "1", "currency": "EUR"})
+    work = gate.Work(owner=owner, node=node, ensemble=read_given(tree(2)).parsed.required())
+    with pytest.raises(Refusal, match="nobody knows the price"):
+        gate.ask(work, agreed=False)
+    gate.ask(replace(work, replaces=True), agreed=False)
+
+
+def test_the_newest_sample_says_what_a_predecessor_uses(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(1))
+    row = Allocation.objects.get()
+    for ago_s, used in ((5, 7), (60, 9)):
+        at = timezone.now() - timedelta(seconds=ago_s)
+        AllocationSample.objects.create(allocation=row, attempt=row.attempt, at=at, ram_used_bytes=used)
+    new = deployed(node, owner, tree(1), old)
+    assert {key: use.ram_bytes for key, use in claimant_of(new).predecessors.in_use.items()} == {row.pk: 7}
+
+
+def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(1))
+    new = world.submit(node, owner, tree(1.5))
+    Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk])
+    quota_set(owner, {"cpu_centicores": 150, "deployments": 1})
+    deployment_advance(new.pk)
+    assert new.allocations.exists()
+    used = used_by([owner])[owner.pk]
+    assert (used.deployments, used.cpu_centicores) == (1, 150)
+    with transaction.atomic(), pytest.raises(Refusal, match="quota"):
+        enforce(owner, demand_in(new))
+
+
+def test_a_successor_does_not_wait_behind_others_for_the_room_of_its_predecessor(
+    node: Node, owner: Identity
+) -> None:
+    old = running(node, owner, tree(1.5, 20_000))
+    first = deployed(node, world.make_owner("bob"), tree(2, 20_000), queue=True)
+    Deployment.objects.filter(pk=first.pk).update(queued_at=timezone.now() - timedelta(days=1))
+    assert deployed(node, owner, tree(2), old, queue=True).queued_at is not None
+    assert deployed(node, owner, tree(1.5, 20_000), old, queue=True).allocations.exists()
+
+
+def test_a_queued_successor_has_its_turn_when_the_rest_is_free(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(1, 20_000))
+    other = running(node, owner, tree(1), name="other")
+    new = deployed(node, owner, tree(2, 20_000), old, queue=True)
+    assert queue.next_ones(node, None).fitting == ()
+    ledger.release([other.allocations.get().pk])
+    assert queue.next_ones(node, None).fitting == (new.pk,)
+
+
+def test_the_queue_expects_only_what_the_successor_leaves(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(2, 20_000, 20_001), max_runtime_s=60)
+    deployed(node, owner, tree(1.5, 20_000), old)
+    now = timezone.now()
+    [ending] = endings(holdings_on([node], now), now)[node.pk]
+    assert (ending.amount.cpu_centicores, ending.ports) == (50, {20_001})
+
+
+def test_a_successor_goes_to_the_unnamed_volumes_of_its_predecessor(node: Node, owner: Identity) -> None:
+    old = running(node, owner, tree(1))
+    place = {"deployment_name": old.name, "allocation_name": "web", "destination": "/data"}
+    Volume.objects.create(node=node, owner=owner, name="data", deployment_key=old.pk, **place)
+    config = world.parse_or_refuse(tree(1))[0]
+    assert places_of(owner, config, old.name, NEW)["here"].home is None
+    assert places_of(owner, config, old.name, NEW, [old.pk])["here"].home == node
+
+
+def site(name: str) -> Identity:
+    return Identity.objects.create(did=f"did:key:z{name}", kind=Identity.Kind.PEER, name=name)
+
+
+def gets_bid(asker: Identity, key: str, **members: Any) -> bool:
+    document = Requested.of(world.parse_or_refuse(tree(2, 20_000))[0]).document(key, 1) | members
+    [answer] = request_answer(asker, BidRequestMessage.model_validate(document).wire(), timezone.now())
+    return "V1" in answer
+
+
+def job(node: Node, asker: Identity, person: str) -> None:
+    assert gets_bid(asker, OLD)
+    commit(asker, node, tree(2, 20_000), key=OLD, person=person)
+
+
+@pytest.mark.parametrize("preferences", [{}, {"lock_bids": 60}])
+def test_a_provider_lends_only_to_the_same_site_and_person(node: Node, preferences: dict[str, int]) -> None:
+    Node.objects.update(preferences=preferences)
+    asker = site("asker")
+    job(node, asker, ALICE)
+    assert not gets_bid(site("stranger"), "01" * 32, Predecessors=[OLD], Person=ALICE)
+    assert not gets_bid(asker, "02" * 32, Predecessors=[OLD], Person=BOB)
+    assert not gets_bid(asker, "03" * 32, Predecessors=[OLD])
+    assert gets_bid(asker, NEW, Predecessors=[OLD, NEW, "ef" * 32], Person=ALICE)
+    assert Reservation.objects.filter(deployment_id=NEW).exists() == bool(preferences)
+    request = BidRequest.objects.get(ensemble_id=NEW)
+    assert verified_predecessors(request, ALICE) == [OLD]
+    assert verified_predecessors(request, BOB) == []
+
+
+def test_a_job_from_before_people_were_named_is_lent_to_its_site(node: Node) -> None:
+    asker = site("asker")
+    job(node, asker, "")
+    assert gets_bid(asker, NEW, Predecessors=[OLD], Person=ALICE)
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+def test_only_a_site_that_runs_predecessors_and_knows_the_member_is_told(
+    here: House, there: Provider
+) -> None:
+    old = played_site.running(here, there)
+    new = played_site.submitted(here)
+    Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk, NEW])
+    request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
+    peer.version = "0.3.0"
+    told = {"Predecessors": [old.pk], "Person": person_key(here.root.did, peer.did)}
+    assert rounds.request_for(request, peer) == request.request | told
+    assert not told.keys() & request.request.keys()  # which is what gossip publishes
+    peer.version = "0.2.0"
+    assert rounds.request_for(request, peer) == request.request

@@ -1,0 +1,219 @@
+"""A round of bids outlives whoever collects them, waits for nobody without need, and leaves nobody out for ever."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Anchor
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
+from deployments.models import Allocation, BidRequest, Deployment, Part
+from deployments.placement.bids.services import rounds
+from deployments.placement.matching import Links
+from deployments.placement.services import edges
+from deployments.placement.services.edges import edges_measure
+from deployments.remote.services.provider_messages import bids_arrived
+from deployments.rules import states
+from deployments.rules.failures import Cause
+from node.models import Node, Onboarding, Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.played_site import CHANGING, WHOLE, Provider, again, bids_in, steps, submitted
+from tests.unit.deployments.world import parse_or_refuse
+from tests.unit.node.doorway import House
+from tests.unit.node.other_site import Other
+from workers.tasks import sites
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+def able(here: House) -> None:
+    """Let this site have room of its own."""
+    Onboarding.objects.create(
+        node=here.node, cpu_centicores=100, ram_bytes=world.GIB, disk_bytes=10 * world.GIB
+    )
+    Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
+
+
+def past(seconds: float, *, begun: bool) -> None:
+    """Let the round have been opened so long ago; `begun`: somebody collected, and died over it."""
+    then = timezone.now() - timedelta(seconds=seconds)
+    BidRequest.objects.update(created_at=then, closes_at=then if begun else None)
+
+
+@pytest.mark.parametrize("begun", [False, True])
+def test_a_round_whose_collector_has_died_is_collected_by_the_next(
+    here: House, there: Provider, begun: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent = []
+    monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: sent.append((task, *args)))
+    deployment = submitted(here)
+    past(NUMBERS.bid_window_s + NUMBERS.sites_sweep_s, begun=begun)
+    deployment_advance(deployment.pk)
+    assert again(deployment).status == states.PREPARING
+    sent.clear()
+    sites.sweep()
+    assert sent == [(sites.collect.name, BidRequest.objects.get().pk)]
+    sites.collect(sent[0][1])
+    assert (again(deployment).status, deployment.attempt) == (states.COMMITTING, 1)
+
+
+@pytest.mark.parametrize("given", [True, False])
+def test_a_site_that_was_met_through_a_common_one_is_asked(here: House, there: Provider, given: bool) -> None:
+    """It may have joined the common one, too: what that has given this site counts there then."""
+    Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
+    if given:
+        token = Other().token(here.node.identity.did, "/dms/deployment", depth=1)
+        Anchor.objects.create(kind=Anchor.Kind.PROVIDE, key=token.key, token=token.document())
+    submitted(here)
+    request = BidRequest.objects.get()
+    assert request.asked == ([there.other.did] if given else [])
+    assert ("has no token that allows it to call" in str(request.unanswered)) is not given
+
+
+@pytest.mark.parametrize("fits", [False, True])
+def test_without_anybody_who_collects_this_site_takes_what_it_can(
+    here: House, there: Provider, fits: bool
+) -> None:
+    if fits:
+        able(here)
+    deployment = submitted(here)
+    past(NUMBERS.round_uncollected_s, begun=False)
+    deployment_advance(deployment.pk)
+    assert again(deployment).status == (states.PROVISIONING if fits else states.PREPARING)
+    past(NUMBERS.bid_lifetime_s, begun=False)
+    deployment_advance(deployment.pk)
+    deployment_advance(deployment.pk)
+    # What this site has bid is bid anew before it binds no more.
+    assert BidRequest.objects.latest("pk").round == (1 if fits else 2)
+
+
+def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provider) -> None:
+    submitted(here)
+    Deployment.objects.update(desired="stop")
+    sites.collect(BidRequest.objects.get().pk)
+    assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
+
+
+@pytest.mark.parametrize("release", [WHOLE, CHANGING])
+def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
+    here: House, there: Provider
+) -> None:
+    there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
+    tree = {"allocations": {"one": world.allocation("service")}, "nodes": {"n": {"allocations": ["one"]}}}
+    deployment = world.submit(here.node, here.root, tree, queue=True)
+    deployment_advance(deployment.pk)
+    bids_in(deployment)
+    steps(deployment)
+    request = BidRequest.objects.latest("pk")
+    assert (request.asked, again(deployment).queued_at is None) == ([], False)
+    there.refuses.clear()
+    ago = timezone.now() - timedelta(seconds=NUMBERS.part_refused_s)
+    BidRequest.objects.update(created_at=ago)
+    Part.objects.update(refused_at=ago)
+    deployment_advance(deployment.pk)
+    bids_in(deployment)
+    steps(deployment)
+    assert again(deployment).status == states.RUNNING
+
+
+@pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
+def test_an_edge_that_nobody_has_measured_is_not_kept(
+    here: House, there: Provider, asked: dict[str, int]
+) -> None:
+    """Whoever collected has died between the bids and the measuring."""
+    able(here)
+    deployment = submitted(here, **apart(here, there, asked))
+    request = BidRequest.objects.get()
+    bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
+    assert bids_arrived(there.other.did, deployment.pk, 1, {"Bids": bids}, timezone.now()) == ""
+    past(NUMBERS.round_uncollected_s, begun=True)
+    deployment_advance(deployment.pk)
+    assert again(deployment).status == states.PREPARING
+
+
+def apart(here: House, there: Provider, asked: dict[str, int]) -> dict[str, Any]:
+    """Return an ensemble whose two nodes are on two sites, with an edge between them."""
+    return {
+        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "nodes": {
+            "n": {"allocations": ["one"], "peer": here.node.peer_id},
+            "m": {"allocations": ["two"], "peer": there.peer_id},
+        },
+        "edges": [{"S": "n", "T": "m"} | asked],
+    }
+
+
+def test_who_lets_others_wait_for_a_bid_takes_no_time_from_measuring(here: House, there: Provider) -> None:
+    able(here)
+    submitted(here, **apart(here, there, {"rtt": 50}))
+    request = BidRequest.objects.get()
+    bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
+    rounds.round_answered(request, Peer.objects.get(), {"Bids": bids})
+    request.closes_at = timezone.now()
+    edges_measure(request)
+    (link,) = BidRequest.objects.get().links
+    assert (link["error"], link["rtt_ms"] is None) == ("", False)
+
+
+@pytest.mark.parametrize("release", [WHOLE, CHANGING])
+def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_take(
+    here: House, there: Provider
+) -> None:
+    able(here)
+    there.states = {"two": "running"}
+    deployment = submitted(here, **apart(here, there, {"rtt": 50}))
+    bids_in(deployment)
+    steps(deployment)
+    world.started(Allocation.objects.get(name="one"))
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    # As if its machine had been lost.
+    allocations_write_off(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
+    deployment_advance(deployment.pk)
+    bids_in(deployment)
+    assert [link["error"] for link in BidRequest.objects.latest("pk").links] == [""]
+    assert deployment.allocations.get(name="one", round=2).execution_id
+
+
+@pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
+def test_of_many_sites_the_ways_between_the_cheapest_are_measured(asked: dict[str, int]) -> None:
+    tree = {
+        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "nodes": {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}},
+        "edges": [{"S": "n", "T": "m"} | asked],
+    }
+    ensemble, _ = parse_or_refuse(tree)
+    nodes = [Node(site=f"did:key:z{number}", name=str(number)) for number in range(100)]
+    tied, wide = edges.likely(ensemble, {"n": nodes, "m": nodes}, Links())
+    most = NUMBERS.edge_widths_max if "bw" in asked else NUMBERS.edge_ways_max
+    assert most / 2 < len(tied) <= most
+    assert len(wide) == (len(tied) if "bw" in asked else 0)
+    chosen = {int(node.name) for pair in tied.values() for node in pair}
+    assert chosen == set(range(len(chosen)))
+
+
+def test_a_commit_that_is_refused_here_is_tried_until_the_deadline_with_pauses(
+    here: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    able(here)
+
+    def refuse(*_: Any, **__: Any) -> None:
+        raise Refusal("ports_not_available", "somebody was first", status=409)
+
+    with monkeypatch.context() as patched:
+        patched.setattr("deployments.engine.bidding.commit_placement", refuse)
+        deployment = submitted(here)
+        for number in range(2):
+            assert again(deployment).status == states.PREPARING
+            assert deployment.attempt == NUMBERS.rounds_unpaused + number
+            BidRequest.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.round_pause_s))
+            deployment_advance(deployment.pk)
+        Deployment.objects.update(deadline_at=timezone.now())
+        deployment_advance(deployment.pk)
+    assert again(deployment).status == states.FAILED
+    assert "somebody was first" in deployment.reason

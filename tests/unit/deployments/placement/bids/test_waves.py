@@ -1,0 +1,274 @@
+"""Of many sites a round asks so many that enough bids come; what comes of somebody else does not count."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import close_old_connections
+from django.utils import timezone
+
+from capabilities.key.rules.did import did_of
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Bid, BidRequest
+from deployments.placement.bids.rules import sampling
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.sampling import Wave, begin
+from deployments.placement.bids.services import rounds
+from deployments.placement.bids.services import sampling as waves
+from node.actors import actor
+from node.actors.rules.envelope import Envelope
+from node.models import Node, Peer
+from node.outside import OUTSIDE
+from node.peers.services import host
+from tests.support.rows import instance_row
+from tests.support.services import wait_for
+from tests.unit.deployments import world
+from tests.unit.deployments.world import parse_or_refuse
+from workers.remote import bids
+from workers.remote.bids import bids_ask
+
+
+@pytest.fixture
+def request_row() -> BidRequest:
+    node, owner = world.make_node(), world.make_owner()
+    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation("service")}))
+    ensemble, _ = parse_or_refuse(world.ensemble({"one": world.allocation("service")}))
+    now = timezone.now()
+    return BidRequest.objects.create(
+        deployment=deployment,
+        ensemble_id=deployment.pk,
+        round=1,
+        request=Requested.of(ensemble).document(deployment.pk, 1),
+        # Longer than any test needs: a machine that stands still for a while must not end the round.
+        closes_at=now + timedelta(minutes=2),
+    )
+
+
+def site() -> Peer:
+    did = did_of(PrivateKey.generate().public)
+    return Peer.objects.create(did=did, name=did[-8:], addresses=["https://192.0.2.1"])
+
+
+def bid(request: BidRequest, peer: Peer, verdict: str = Bid.Verdict.OFFERED) -> None:
+    key = PrivateKey.generate().public
+    identity = Identity.objects.create(did=did_of(key), kind=Identity.Kind.NODE, name=peer.name)
+    node = Node.objects.create(
+        identity=identity,
+        site=peer.did,
+        name=peer.name,
+        peer_id=key.peer_id(),
+        cid=key.cid(),
+        public_key=key.marshal(),
+    )
+    Bid.objects.create(request=request, node=node, ensemble_node="here", verdict=verdict, bid={})
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("able", [1, 20])
+def test_of_three_hundred_sites_few_are_asked(
+    request_row: BidRequest, able: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`able`: one in so many bids, the others refuse."""
+    peers = [site() for _ in range(300)]
+    # Spread evenly, as many lots are; and each wave has the time for its answers.
+    lots = {peer.did: number * 0.618034 % 1 for number, peer in enumerate(peers)}
+    monkeypatch.setattr(sampling, "lot", lambda _, did: lots[did])
+    monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
+    bidding = {peer.did for number, peer in enumerate(peers) if number % able == 0}
+    asked: list[str] = []
+    lock = threading.Lock()
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        with lock:
+            bid(request, peer, Bid.Verdict.OFFERED if peer.did in bidding else Bid.Verdict.REFUSED)
+            # Last: nobody may write any more when the test ends.
+            asked.append(peer.did)
+        close_old_connections()
+
+    bids_ask(request_row, peers, asks)
+    request_row.refresh_from_db()
+    # Who was on the way when enough had come goes on.
+    wait_for(lambda: set(asked) == set(request_row.asked), what="the last to be asked")
+    assert len(asked) == len(set(asked))
+    offered = Bid.objects.filter(verdict=Bid.Verdict.OFFERED).count()
+    assert offered >= NUMBERS.bids_wanted
+    # Not everybody, and of those who bid not more than chance makes of it.
+    assert offered <= 4 * NUMBERS.bids_wanted
+    if able == 1:
+        assert len(asked) <= 50
+
+
+class Network:
+    """Gossip to a thousand members, of whom one bids in wave `bids_in`, counted from 1."""
+
+    def __init__(self, request: BidRequest, monkeypatch: pytest.MonkeyPatch, bids_in: int = 0) -> None:
+        self.members = [did_of(PrivateKey.generate().public) for _ in range(1_000)]
+        self.request, self.bids_in = request, bids_in
+        self.waves: list[Wave] = []
+        actor.stop()  # that of another test's node
+        monkeypatch.setattr(OUTSIDE, "network", self)
+        monkeypatch.setattr(waves, "host_up", lambda: True)
+        monkeypatch.setattr(host, "members", lambda: dict.fromkeys(self.members, {"state": "alive"}))
+
+    def publish(self, topic: str, data: bytes, timeout_s: float) -> None:
+        self.waves.append(Wave.parse(Envelope.parse(data).payload()["Sample"]))
+        if len(self.waves) == self.bids_in:
+            bid(self.request, site())
+
+    def drawn(self) -> list[int]:
+        key = waves.key_of_request(self.request)
+        return [sum(wave.asks(key, member) for member in self.members) for wave in self.waves]
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_thousand_strangers_are_asked_in_waves_until_somebody_bids(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = Network(request_row, monkeypatch, bids_in=3)
+    bids_ask(request_row, [])
+    drawn = network.drawn()
+    assert len(drawn) == 3
+    assert drawn[0] < 30
+    assert sum(drawn) < 300
+
+
+@pytest.mark.django_db(transaction=True)
+def test_many_strangers_are_asked_at_once_where_there_is_no_time_for_waves(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = Network(request_row, monkeypatch, bids_in=1)
+    monkeypatch.setattr(bids, "NUMBERS", replace(NUMBERS, sample_wave_s=120.0))
+    bids_ask(request_row, [])
+    (drawn,) = network.drawn()[:1]
+    assert 30 < drawn < 120
+    # In the first wave those who cannot bid would answer, too.
+    assert network.waves[0].number > 0
+
+
+@pytest.mark.django_db(transaction=True)
+def test_where_nobody_can_bid_some_are_asked_why_and_the_rest_of_the_window_is_not_waited_for(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Who cannot bid says nothing in later waves."""
+    Network(request_row, monkeypatch)
+    peers = [site() for _ in range(NUMBERS.bid_unicast_max + 6)]
+    lock = threading.Lock()
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        with lock:
+            bid(request, peer, Bid.Verdict.REFUSED)
+        close_old_connections()
+
+    bids_ask(request_row, peers, asks)
+    assert rounds.time_left_s(request_row) > 60
+    assert Bid.objects.filter(verdict=Bid.Verdict.REFUSED).count() >= NUMBERS.bid_unicast_max
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = Network(request_row, monkeypatch)
+    peers = [site() for _ in range(NUMBERS.bid_unicast_max + 6)]
+    lender, successor = peers[0], request_row.deployment
+    lender.version = "0.3.0"
+    for peer in peers[: NUMBERS.bids_wanted]:
+        bid(request_row, peer)
+    old = world.submit(successor.orchestrator, successor.owner, world.ensemble({"one": world.allocation()}))
+    instance_row(old, Node.known.get(site=lender.did), "here.one")
+    successor.predecessors = [old.pk]
+    asked = []
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        asked.append((peer, len(network.waves), "Predecessors" in rounds.request_for(request, peer)))
+        close_old_connections()
+
+    monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
+    bids_ask(request_row, peers, asks)
+    assert asked == [(lender, 0, True)]
+    assert network.waves
+
+
+@pytest.mark.django_db
+def test_bids_that_nobody_asked_for_count_only_after_gossip_and_of_whom_was_known(
+    request_row: BidRequest,
+) -> None:
+    early, late = site(), site()
+    Peer.objects.filter(pk=late.pk).update(since=timezone.now() + timedelta(seconds=5))
+    Peer.objects.filter(pk=early.pk).update(since=request_row.created_at)
+    early.refresh_from_db()
+    late.refresh_from_db()
+    assert waves.unentitled(request_row, early) == "this site was not asked"
+    request_row.gossip = Wave(0, 0.0, 1.0).document()
+    assert waves.unentitled(request_row, early) == ""
+    assert "after the request was sent" in waves.unentitled(request_row, late)
+    request_row.gossip = Wave(0, 0.0, 1e-9).document()
+    assert "it was not asked" in waves.unentitled(request_row, early)
+    early.blocked_at = timezone.now()
+    assert waves.unentitled(request_row, early) == "this site is blocked"
+
+
+@pytest.mark.django_db
+def test_who_was_drawn_and_is_silent_is_named_and_who_came_is_not(request_row: BidRequest) -> None:
+    drawn, came, other = site(), site(), site()
+    request_row.unanswered = {
+        came.did: "it does not let this site call",
+        other.did: "the ensemble excludes it",
+    }
+    request_row.save()
+    bid(request_row, came)
+    waves.silent(request_row, [drawn.did])
+    request_row.refresh_from_db()
+    assert request_row.asked == sorted([drawn.did, came.did])
+    assert request_row.unanswered == {other.did: "the ensemble excludes it", drawn.did: "it has not answered"}
+    assert waves.tallied(begin(5, 10), request_row).good == 1
+    assert not waves.lacks_bids(request_row)
+
+
+@pytest.mark.django_db
+def test_a_bid_for_what_is_pinned_to_another_or_excludes_the_bidder_does_not_count(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peer = site()
+    answer: Any = {"V1": {}}
+    said = type("Answer", (), {"ensemble_node": "here", "peer": "12D3KooWother"})()
+    monkeypatch.setattr(rounds, "answer_read", lambda *_, **__: said)
+    request_row.request["Request"][0]["V1"]["Peer"] = "12D3KooWpinned"
+    rounds.round_answered(request_row, peer, {"Bids": [answer]})
+    request_row.refresh_from_db()
+    assert "pinned to another peer" in request_row.unanswered[peer.did]
+    request_row.request["Request"][0]["V1"]["Peer"] = ""
+    request_row.request["PeerExclusion"] = [said.peer]
+    rounds.round_answered(request_row, peer, {"Bids": [answer]})
+    request_row.refresh_from_db()
+    assert "excludes it" in request_row.unanswered[peer.did]
+    assert not Bid.objects.filter(node__site=peer.did).exists()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("enough", [True, False])
+def test_who_lets_all_others_wait_is_waited_for_only_while_a_bid_is_missing(
+    request_row: BidRequest, enough: bool
+) -> None:
+    quick, slow = site(), site()
+    free = threading.Event()
+    ended: list[bool] = []
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        if peer == slow:
+            ended.append(free.wait(60.0 if enough else NUMBERS.bid_quiet_s * 2))
+        bid(request, peer, Bid.Verdict.OFFERED if enough or peer == slow else Bid.Verdict.REFUSED)
+        close_old_connections()
+
+    bids_ask(request_row, [quick, slow], asks)
+    assert ended == ([] if enough else [False])
+    free.set()
+    wait_for(lambda: Bid.objects.count() == 2, what="the late one")
+    request_row.refresh_from_db()
+    assert list(request_row.unanswered) == ([slow.did] if enough else [])

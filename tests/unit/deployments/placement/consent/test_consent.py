@@ -1,0 +1,227 @@
+"""Work that a person starts from a page reaches only the owners whom that person has accepted."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from capabilities.models import Organisation, Role, Team, TeamMembership
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.models import Bid, BidRequest, Deployment, OwnMachinesRule
+from deployments.placement.bids.services import rounds
+from deployments.placement.consent.rules import STAYS, Machines
+from deployments.placement.consent.selectors import allowed_sites_for, awaited_by, offered_to
+from deployments.placement.queue.services import queue
+from deployments.rules import states
+from node.actors.invocation import invoke
+from node.models import Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.played_site import CHANGING, Provider, again, bids_in, reports, steps, take_work
+from tests.unit.node.doorway import House
+from workers.remote.bids import bids_of
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+@pytest.fixture
+def release() -> str:
+    return CHANGING
+
+
+@pytest.fixture(autouse=True)
+def priced(there: Provider) -> None:
+    there.price = "0.30"
+
+
+def tree(cores: float = 0.5, **node: Any) -> dict[str, Any]:
+    resources = {"cpu": {"cores": cores}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
+    allocations = {"one": world.allocation("service", resources=resources)}
+    return {"allocations": allocations, "nodes": {"n": {"allocations": ["one"], **node}}}
+
+
+def ask(here: House, path: str, source: str = "web", **payload: Any) -> dict[str, Any]:
+    return invoke(
+        identity=here.root, path=f"/dms/node/deployment/{path}", payload=payload, source=source
+    ).wire()
+
+
+def placed(key: str) -> Deployment:
+    """Let a deployment ask for bids, and every site do what it is asked."""
+    deployment = Deployment.objects.get(pk=key)
+    deployment_advance(key)
+    if BidRequest.objects.filter(deployment=deployment, closed_at=None).exists():
+        bids_in(deployment)
+    steps(deployment)
+    return again(deployment)
+
+
+def running_here(here: House, source: str = "web", **node: Any) -> Deployment:
+    take_work(here)
+    deployment = placed(ask(here, "new", source, Ensemble=tree(**node))["EnsembleID"])
+    world.started(deployment.allocations.get(node=here.node))
+    deployment_advance(deployment.pk)
+    assert again(deployment).status == states.RUNNING
+    return deployment
+
+
+def question(there: Provider) -> list[dict[str, Any]]:
+    name = Peer.objects.get().name
+    return [{"site": there.other.did, "name": name, "machines": [name], "price": "0.30 EUR an hour"}]
+
+
+def test_a_page_asks_once_when_only_another_owner_fits(here: House, there: Provider) -> None:
+    assert ask(here, "plan", Ensemble=tree())["consent"] == question(there)
+    with pytest.raises(Refusal, match="can read its files and secrets") as refused:
+        ask(here, "new", Ensemble=tree())
+    assert refused.value.members == {"consent": question(there)}
+    assert not Deployment.objects.exists()
+    ask(here, "consent/accept", Site=Peer.objects.get().name)
+    assert "consent" not in ask(here, "plan", Ensemble=tree())
+    assert placed(ask(here, "new", Ensemble=tree())["EnsembleID"]).status == states.RUNNING
+
+
+def test_a_program_that_sets_nothing_is_not_asked(here: House, there: Provider) -> None:
+    deployment = placed(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
+    assert deployment.allocations.get().node.site == there.other.did
+
+
+def test_an_owner_who_is_not_accepted_does_not_win_by_price(here: House, there: Provider) -> None:
+    there.price = "0"
+    type(here.node).objects.update(price={"amount": "9", "currency": "EUR"})
+    assert running_here(here).allocations.get().node == here.node
+    assert "commit" not in there.told
+
+
+def test_queued_work_waits_until_its_person_accepts(here: House, there: Provider) -> None:
+    deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+    assert placed(deployment.pk).queued_at is not None
+    assert "has not accepted that site" in again(deployment).reason
+    assert awaited_by(deployment) == offered_to(here.root) == question(there)
+    assert "commit" not in there.told
+    ask(here, "consent/accept", Site=there.other.did)
+    assert placed(deployment.pk).status == states.RUNNING
+    assert awaited_by(again(deployment)) == offered_to(here.root) == []
+
+
+def test_accepting_a_site_ends_the_pause_once_and_keeps_the_bids(here: House, there: Provider) -> None:
+    deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+    first = placed(deployment.pk).bid_requests.get()
+    bids = set(first.bids.all())
+    assert bids and queue.ask_again(first.created_at) == []
+    assert placed(deployment.pk).attempt == first.round
+    third = Peer.objects.create(did=world.make_owner().did, name="third", via="hello")
+    ask(here, "consent/accept", Site="third")
+    third.delete()
+    assert set(Bid.objects.all()) == bids
+    assert awaited_by(again(deployment)) == question(there)
+    # The sweep finds it, too, in case the call to the orchestrator is lost.
+    assert queue.ask_again(first.created_at) == [deployment.pk]
+    assert [placed(deployment.pk).attempt for _ in range(2)] == [first.round + 1] * 2
+
+
+def test_a_bid_is_not_committed_after_its_site_was_taken_back(here: House, there: Provider) -> None:
+    ask(here, "consent/accept", Site=there.other.did)
+    key = ask(here, "new", Ensemble=tree())["EnsembleID"]
+    deployment_advance(key)
+    request = rounds.round_begin(BidRequest.objects.get().pk, Deployment.objects.get().deadline_at)
+    assert request is not None
+    bids_of(request, Peer.objects.get())
+    assert request.bids.filter(verdict="offered").exists()
+    rounds.round_close(request, request.created_at)
+    ask(here, "consent/accept", Site=there.other.did, Accept=False)
+    assert not placed(key).instances.exists()
+    assert "commit" not in there.told
+
+
+@pytest.mark.parametrize("whose", ["deployment", "person", "team"])
+def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whose: str) -> None:
+    Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
+    ask(here, "consent/accept", Site=there.other.did)
+    asked: dict[str, Any] = {"Ensemble": tree(), "Team": "lab/x"}
+    if whose == "deployment":
+        asked["Machines"] = "own"
+    else:
+        ask(here, "consent/own", Team="lab/x" if whose == "team" else "")
+    assert not ask(here, "plan", "rest", **asked)["placeable"]
+    deployment = placed(ask(here, "new", "rest", **asked)["EnsembleID"])
+    assert deployment.status == states.FAILED
+    assert "own_machines_only" in {one["check"] for one in deployment.reasons}
+    assert there.told == []
+
+
+def test_the_words_of_a_silent_site_do_not_pass_for_own_machines_only(here: House, there: Provider) -> None:
+    deployment_advance(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
+    rounds.round_silent(BidRequest.objects.get(), there.other.did, STAYS)
+    checks = {one["check"] for one in rounds.reasons_of(BidRequest.objects.get())}
+    assert checks & {"answer", "own_machines_only"} == {"answer"}
+
+
+def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
+    team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
+    TeamMembership.objects.create(
+        team=team, identity=here.root, role=Role.objects.create(name="any", capabilities=["/"])
+    )
+    OwnMachinesRule.objects.create(team=team)
+    ask(here, "secret/set", Name="key", Secret="value", Team="lab/x")
+    execution = {"type": "docker", "image": "x:1", "environment": ["KEY=${secret:key}"]}
+    secret = world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
+    using, plain = (world.parse_or_refuse(one)[0] for one in (secret, tree()))
+    assert "lab/x" in allowed_sites_for(here.root, Machines.ANY, None, using).own_only
+    assert not allowed_sites_for(here.root, Machines.ANY, None, plain).own_only
+
+
+def test_an_update_that_fits_only_elsewhere_asks_and_does_not_slip(here: House, there: Provider) -> None:
+    deployment = running_here(here)
+    plan = ask(here, "update/plan", ID=deployment.pk, Ensemble=tree(8))
+    assert (plan["Fits"], plan["Consent"]) == (False, question(there))
+    ask(here, "update", EnsembleID=deployment.pk, Ensemble=tree(8))
+    for _ in range(3):
+        placed(deployment.pk)
+    assert "has not accepted that site" in deployment.updates.get().reason
+    assert "commit" not in there.told
+
+
+def test_apply_stores_own_machines_without_a_new_version(here: House, there: Provider) -> None:
+    deployment = running_here(here)
+    assert not ask(here, "update", "rest", EnsembleID=deployment.pk, Ensemble=tree(), Machines="own")[
+        "Changed"
+    ]
+    assert again(deployment).machines == Machines.OWN
+    assert "Consent" not in ask(here, "update/plan", ID=deployment.pk, Ensemble=tree(8))
+
+
+@pytest.mark.parametrize("named", [True, False])
+def test_a_move_to_another_owner_asks(here: House, there: Provider, named: bool) -> None:
+    deployment = running_here(here)
+    with pytest.raises(Refusal) as refused:
+        ask(here, "move", ID=deployment.pk, To=there.peer_id if named else "")
+    assert refused.value.members == {"consent": question(there)}
+    assert not deployment.updates.exists()
+
+
+def test_a_standby_does_not_go_to_an_owner_who_is_not_accepted(here: House, there: Provider) -> None:
+    deployment = placed(running_here(here, redundancy=1).pk)
+    assert deployment.bid_requests.exclude(standby="").exists()
+    assert "commit" not in there.told
+    assert awaited_by(deployment) == question(there)
+
+
+def test_ended_work_does_not_return_to_a_site_that_was_taken_back(here: House, there: Provider) -> None:
+    ask(here, "consent/accept", Site=there.other.did)
+    deployment = placed(ask(here, "new", Ensemble=tree())["EnsembleID"])
+    ask(here, "shutdown", ID=deployment.pk)
+    deployment_advance(deployment.pk)
+    there.status = "Completed"
+    steps(deployment)
+    reports(there, deployment)
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+    ask(here, "consent/accept", Site=there.other.did, Accept=False)
+    with pytest.raises(Refusal) as refused:
+        ask(here, "start", ID=deployment.pk)
+    assert refused.value.members == {"consent": question(there)}
+    ask(here, "consent/own")
+    with pytest.raises(Refusal, match="only the machines of this site"):
+        ask(here, "start", ID=deployment.pk)
+    assert again(deployment).status == states.COMPLETED

@@ -1,0 +1,355 @@
+"""A plan says what deploying does, names every number that fails, and changes nothing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.apps import apps
+from django.utils import timezone
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from capabilities.models import Anchor, AuditEntry, Identity
+from capabilities.rules.refusal import Refusal
+from capabilities.selectors import CONTEXT
+from capabilities.services import identity_for_user
+from deployments.engine import advance
+from deployments.engine.advance import deployment_advance
+from deployments.engine.preview import launch_of
+from deployments.models import Allocation, Deployment
+from deployments.placement.plan.services import plan
+from deployments.placement.quota.services import quota_set
+from deployments.rules import states
+from deployments.rules.reasons import MEMBERS
+from dmsweb.accounts.services import user_create
+from node.actors.invocation import invoke
+from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
+from node.outside import OUTSIDE
+from node.peers.services.peers import peer_learn
+from tests.support.examples import examples
+from tests.support.reports import allocation_prepared
+from tests.unit.deployments import world
+from tests.unit.deployments.world import GIB
+from tests.unit.node.other_site import Other
+
+pytestmark = pytest.mark.django_db
+DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
+PLAN, STATUS = "/dms/node/deployment/plan", "/dms/node/deployment/status"
+
+
+def rows() -> dict[str, list[Any]]:
+    """Return every row of the site, but the audit of calls."""
+    return {
+        model._meta.label: list(model._default_manager.using("default").order_by("pk").values())
+        for model in apps.get_models()
+        if model is not AuditEntry and getattr(model, "database", "default") == "default"
+    }
+
+
+def sized(cores: float, ram: int = GIB, disk: int = GIB, **more: Any) -> dict[str, Any]:
+    resources = {"cpu": {"cores": cores}, "ram": {"size": f"{ram}B"}, "disk": {"size": f"{disk}B"}}
+    return world.allocation("service", resources=resources, **more)
+
+
+def ask(node: Node, who: Identity, tree: dict[str, Any], **more: Any) -> dict[str, Any]:
+    return invoke(identity=who, path=PLAN, payload={"Ensemble": tree} | more, source="rest", node=node).wire()
+
+
+def next_step(node: Node, who: Identity, key: str) -> dict[str, Any]:
+    payload = {"ID": key, "IncludePlan": True}
+    return invoke(identity=who, path=STATUS, payload=payload, source="rest", node=node).wire()["Plan"]
+
+
+def verbs(answer: dict[str, Any]) -> list[str]:
+    return [f"{one['action']} {one['subject']}".strip() for one in answer["actions"]]
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What this machine happens to have free is not the test's business."""
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+@pytest.fixture
+def node() -> Node:
+    return world.make_node()
+
+
+@pytest.fixture
+def alice(node: Node) -> Identity:
+    return identity_for_user(user_create("alice"))
+
+
+def test_what_fits_names_its_place_and_ports_and_changes_nothing(node, alice) -> None:
+    tree = world.ensemble({"web": sized(0.5, **DOCKER), "db": sized(1, **DOCKER)})
+    tree["nodes"]["here"]["ports"] = [
+        {"public": 20_000, "private": 80, "allocation": "web"},
+        {"public": 0, "private": 81, "allocation": "db"},
+    ]
+    before = rows()
+    answer = ask(node, alice, tree)
+    assert rows() == before
+    assert answer["placeable"]
+    assert answer["reasons"] == []
+    (placed,) = answer["placements"]
+    assert (placed["subject"], placed["peer"], placed["allocations"]) == ("here", node.name, ["web", "db"])
+    assert placed["ports"] == {"static": [20_000], "dynamic": 1}
+    assert answer["totals"]["needed"]["cpu_cores"] == 1.5
+    assert answer["totals"]["free"]["cpu_cores"] == 2
+    assert [item["subject"] for item in answer["allocations"]] == ["here.web", "here.db"]
+
+
+def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
+    PortReservation.objects.create(node=node, port=20_000, allocation_id="other")
+    tree = world.ensemble(
+        {"big": sized(64, 900 * GIB, executor="docker", execution={"type": "docker", "image": "x"})}
+    )
+    tree["nodes"]["here"]["ports"] = [{"public": 20_000, "private": 80, "allocation": "big"}]
+    tree["nodes"]["here"]["location"] = {"accept": [{"continent": "Europe"}]}
+    node.executors["docker"] = {"available": False, "detail": "no engine", "hint": "install one"}
+    node.save()
+    answer = ask(node, alice, tree)
+    assert not answer["placeable"]
+    assert not answer["would_queue"]
+    assert {item["check"] for item in answer["reasons"]} == {"cpu", "ram", "ports", "executor", "location"}
+    for reason in answer["reasons"]:
+        assert set(reason) == set(MEMBERS)
+        assert reason["subject"] == "here"
+        assert reason["peer"] == node.name
+        assert all(reason[name] for name in ("needed", "available", "hint")), reason
+
+
+def test_a_machine_that_offers_nothing_and_one_that_is_not_wanted(node, alice) -> None:
+    tree = world.ensemble({"one": sized(0.1)}, exclude_peers=[node.peer_id])
+    tree["nodes"]["here"]["location"] = {"reject": [{"continent": "Europe"}]}
+    Node.objects.filter(pk=node.pk).update(location={"continent": "Europe"})
+    node.refresh_from_db()
+    Onboarding.objects.all().delete()
+    answer = ask(node, alice, tree)
+    assert {item["check"] for item in answer["reasons"]} == {"exclusion", "location", "onboarding"}
+    assert all(reason[name] for reason in answer["reasons"] for name in ("needed", "available", "hint"))
+
+
+def test_what_is_forbidden_and_what_is_invalid(node, alice) -> None:
+    evil = sized(0.1, executor="docker", execution={"type": "docker", "image": "x", "privileged": True})
+    answer = ask(node, alice, world.ensemble({"evil": evil}))
+    assert not answer["placeable"]
+    assert not answer["would_queue"]
+    assert answer["reasons"][0]["hint"]
+    with pytest.raises(Refusal) as invalid:
+        ask(node, alice, world.ensemble({"one": world.allocation(type=None)}))
+    assert invalid.value.code == "invalid_ensemble"
+
+
+AMOUNTS = st.tuples(
+    st.integers(1, 150), st.integers(1, 6), st.integers(1, 30), st.sampled_from([0, 0, 20_001, 20_002])
+)
+SHAPES = st.lists(AMOUNTS, min_size=1, max_size=3)
+
+
+@settings(
+    max_examples=examples(60), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+)
+@given(
+    held=st.lists(AMOUNTS, max_size=2),
+    asked=SHAPES,
+    split=st.booleans(),
+    drained=st.booleans(),
+    queue=st.booleans(),
+    another=st.booleans(),
+)
+def test_plan_and_reality_agree(held, asked, split: bool, drained: bool, queue: bool, another: bool) -> None:
+    # One machine an example: those of the examples before it belong to somebody else now.
+    Node.objects.update(site="did:key:zElsewhere")
+    node, owner = world.make_node(), world.make_owner()
+    for number, (cores, ram, disk, port) in enumerate(held):
+        name = f"{node.name}.{number}"
+        if sum(item[0] for item in held) > 200 or sum(item[1] for item in held) > 8:
+            break
+        Reservation.objects.create(
+            node=node, owner=owner, deployment_id="other", allocation_id=name, state="allocated",
+            cpu_centicores=cores, ram_bytes=ram * GIB, disk_bytes=min(disk, 25) * GIB,
+        )  # fmt: skip
+        if port and not PortReservation.objects.filter(node=node, port=port).exists():
+            PortReservation.objects.create(node=node, port=port, allocation_id=name)
+    if another:
+        world.make_node()
+    if drained:
+        Node.objects.filter(pk=node.pk).update(draining_at=node.created_at)
+    tree: dict[str, Any] = {"allocations": {}, "nodes": {}}
+    for number, (cores, ram, disk, port) in enumerate(asked):
+        where = tree["nodes"].setdefault(f"n{number if split else 0}", {"allocations": [], "ports": []})
+        tree["allocations"][f"a{number}"] = sized(
+            cores / 100, ram * GIB, disk * GIB, executor="docker", execution={"type": "docker", "image": "x"}
+        )
+        where["allocations"].append(f"a{number}")
+        where["ports"].append({"public": port, "private": 80, "allocation": f"a{number}"})
+    try:
+        answer = plan(owner=owner, node=node, ensemble=tree, queue_wanted=queue)
+    except Refusal as refusal:
+        assert refusal.code == "invalid_ensemble"
+        return
+    last = launch_of(answer.trial, timezone.now())[-1]
+    deployment = world.submit(node, owner, tree, queue=queue)
+    reached = deployment_advance(deployment.pk)
+    deployment.refresh_from_db()
+    assert answer.placeable == (reached == states.PROVISIONING), (answer.reasons, deployment.reason)
+    if answer.placeable:
+        assert last.action == "start"
+        return
+    assert (last.action, last.reason) == (
+        "fail" if deployment.failure else "wait in the queue",
+        deployment.reason,
+    )
+    assert deployment.reasons == answer.reasons
+    assert all(reason[name] for reason in answer.reasons for name in ("needed", "available", "hint"))
+    assert (reached == states.PREPARING) == (queue and answer.would_queue)
+    assert Onboarding.objects.filter(node=node).exists()
+
+
+def test_the_actions_are_those_that_the_engine_then_applies(node, alice, monkeypatch) -> None:
+    tree = world.ensemble({"web": sized(1, depends_on=["db"]), "db": sized(1)}, metadata={"name": "shop"})
+    old = world.submit(node, alice, tree)
+    run_to_rest(old)
+    before = rows()
+    answer = ask(node, alice, tree, Replace=True)
+    assert rows() == before
+    assert verbs(answer) == [
+        "ask for bids for web, db",
+        "commit web, db",
+        "prepare here.db, here.web",
+        "stop the former version",
+        "switch over to here.db, here.web",
+        "start here.db",
+        "start here.web",
+    ]
+    new, applied, real = world.submit(node, alice, tree, replace_same=True), [], advance.apply
+
+    def watched(plans, now):
+        applied.extend(plans[new].actions if new in plans else ())
+        real(plans, now)
+
+    monkeypatch.setattr(advance, "apply", watched)
+    run_to_rest(new, old)
+    assert answer["actions"] == [
+        {"action": one.verb, "subject": one.subject, "reason": one.reason} for one in applied
+    ]
+
+
+def run_to_rest(new: Deployment, *others: Deployment) -> None:
+    """Do what the workers do, until the deployment runs."""
+    for _ in range(8):
+        for row in Allocation.objects.filter(status__in=("pending", "running")):
+            if row.stopping:
+                world.ended(row, "stopped")
+            elif row.execution_id:
+                world.started(row)
+            elif row.desired == states.Desired.STANDBY:
+                allocation_prepared(row)
+        for one in others:
+            deployment_advance(one.pk)
+        if deployment_advance(new.pk) == states.RUNNING:
+            return
+    raise AssertionError("it does not run")
+
+
+def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alice) -> None:
+    old = world.submit(node, alice, world.ensemble({"web": sized(1)}))
+    run_to_rest(old)
+    run_to_rest(world.submit(node, alice, world.ensemble({"other": sized(1)})))
+    larger = world.ensemble({"web": sized(2)})
+    failing = ask(node, alice, larger, Replace=True)
+    assert verbs(failing) == ["ask for bids for web", "fail"]
+    assert failing["actions"][-1]["reason"].endswith(f"web ({old.pk[:8]}) keeps running")
+    assert verbs(ask(node, alice, larger, Replace=True, Queue=True))[1:] == ["wait in the queue"]
+
+
+def test_a_quota_ends_the_plan_before_any_bid(node, alice) -> None:
+    quota_set(alice, {"cpu_centicores": 10})
+    (only,) = ask(node, alice, world.ensemble({"web": sized(1)}))["actions"]
+    assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)
+
+
+@pytest.mark.parametrize(("release", "stop_first"), [("0.2.0", True), ("0.3.0", False)])
+def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
+    node, alice, release, stop_first
+) -> None:
+    tree = world.ensemble({"web": sized(1)})
+    run_to_rest(world.submit(node, alice, tree))
+    other = Other()
+    peer = peer_learn(other.record(), Peer.Via.JOINED)
+    Peer.objects.update(version=release)
+    token = other.token(node.identity.did, "/dms/deployment")
+    Anchor.objects.create(
+        context=CONTEXT,
+        kind=Anchor.Kind.PROVIDE,
+        key=token.key,
+        token=token.document(),
+        expires_at=timezone.now() + timedelta(hours=1),
+    )
+    trial = plan(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
+    elsewhere = replace(trial, providers={"here": Node(site=peer.did, name="there")})
+    reasons = {one.action: one.reason for one in launch_of(elsewhere, timezone.now())}
+    assert list(reasons)[2:5] == ["prepare", "stop the former version", "switch over to"]
+    assert ("stop-first" in reasons["stop the former version"]) == stop_first
+
+
+def test_the_plan_of_a_deployment_is_its_next_step_and_what_it_waits_for(node, alice) -> None:
+    deployment = world.submit(node, alice, world.ensemble({"web": sized(1)}))
+    before = rows()
+    assert verbs(next_step(node, alice, "web")) == ["ask for bids for web"]
+    assert rows() == before
+    deployment_advance(deployment.pk)
+    assert next_step(node, alice, "web") == {"actions": [], "waits_for": ["the start of here.web"]}
+    run_to_rest(deployment)
+    assert next_step(node, alice, "web") == {"actions": [], "waits_for": []}
+    new = world.submit(node, alice, world.ensemble({"web": sized(1)}), replace_same=True)
+    deployment_advance(new.pk)
+    assert next_step(node, alice, new.pk)["waits_for"] == ["the preparation of here.web"]
+    allocation_prepared(new.allocations.get())
+    step = next_step(node, alice, new.pk)
+    assert (verbs(step), step["waits_for"]) == (
+        ["stop the former version"],
+        [f"the end of web ({deployment.pk[:8]})"],
+    )
+
+
+def test_a_placement_says_its_site_what_it_costs_and_why(node: Node, alice: Identity) -> None:
+    (placed,) = ask(node, alice, world.ensemble({"one": sized(0.5)}))["placements"]
+    assert (placed["peer"], placed["site"], placed["site_name"]) == (node.name, "", "")
+    assert placed["cost"] == pytest.approx(sum(placed["terms"].values()))
+    compared = {line["part"]: line for line in placed["compared"]}
+    assert {name: line["counted"] for name, line in compared.items() if name in placed["terms"]} == placed[
+        "terms"
+    ]
+    assert compared["cores"]["verdict"] == "Better"
+    assert placed["why"]["message"]
+
+
+def test_the_preferences_of_the_owner_weigh_a_plan_and_the_ensemble_overrules_them(
+    node: Node, alice: Identity
+) -> None:
+    tree = world.ensemble({"one": sized(0.5)})
+    (usual,) = ask(node, alice, tree)["placements"]
+    Node.objects.update(preferences={"prefer": {"balance": 10}})
+    (preferred,) = ask(node, alice, tree)["placements"]
+    assert preferred["terms"]["balance"] == pytest.approx(10 * usual["terms"]["balance"])
+    (chosen,) = ask(node, alice, tree | {"weights": {"balance": 0}})["placements"]
+    assert chosen["terms"]["balance"] == 0
+
+
+def test_a_busy_machine_loses_against_an_idle_one_and_takes_work_all_the_same(
+    node: Node, alice: Identity
+) -> None:
+    idle = world.make_node()
+    for row, percent in ((node, 100.0), (idle, 2.0)):
+        UsageSample.objects.create(node=row, cpu_percent=percent, ram_used_bytes=0, disk_used_bytes=0)
+    tree = world.ensemble({"one": sized(0.5)})
+    (placed,) = ask(node, alice, tree)["placements"]
+    assert placed["peer"] == idle.name
+    Node.objects.filter(pk=idle.pk).update(draining_at=idle.created_at)
+    (placed,) = ask(node, alice, tree)["placements"]
+    assert placed["peer"] == node.name

@@ -1,0 +1,251 @@
+"""The queue's rule, on simulated machines: who goes ahead, and how long the first one waits at most."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from deployments.placement.queue.rules.backfill import MOMENTS_MAX, Ending, Outlook, Turn, Waiting, look
+from deployments.rules.demand import Demand, FreeCapacity, impossible
+from node.machine.rules.gpus import Gpu
+from node.machine.rules.ledger import UNKNOWN, Headroom, view_of
+from node.machine.rules.resources import Resources, sum_of
+from tests.support.examples import examples
+
+TOTAL = Resources(8, 8, 8)
+CARD = Gpu(0, "NVIDIA", "A100", "GPU-a", "0000:01:00.0", 40)
+HOUR = 6  # the simulations count in ten minutes
+
+
+def room(
+    used: list[Resources], total: Resources = TOTAL, headroom: Headroom = UNKNOWN, **more
+) -> FreeCapacity:
+    return FreeCapacity(view_of(total, [], used), headroom, **more)
+
+
+def demand(cpu: int, ram: int = 1, disk: int = 1, **more) -> Demand:
+    return Demand((Resources(cpu, ram, disk),), **more)
+
+
+def turns(
+    free: FreeCapacity, *queue: tuple[str, Demand], endings: tuple[Ending, ...] = (), waited: float = 0
+) -> dict[str, Turn]:
+    outlook = Outlook(free, endings, patience_s=HOUR)
+    return alone(outlook, [Waiting(key, demand, waited) for key, demand in queue])
+
+
+def alone(outlook: Outlook, queue: list[Waiting]) -> dict[str, Turn]:
+    """Return the turns on a site with one node."""
+    return {key: turn for key, (_, turn) in look([outlook], queue).items()}
+
+
+def starting(found: dict[str, Turn]) -> list[str]:
+    return [key for key, turn in found.items() if turn.starts_at == 0]
+
+
+@dataclass(frozen=True)
+class Job:
+    """`lasts`: its real running time; `most`: its max_runtime, None for a service."""
+
+    arrives: int
+    needs: Resources
+    lasts: int
+    most: int | None
+
+
+SIZES = st.builds(Resources, st.integers(1, 8), st.integers(1, 8), st.integers(1, 8))
+BATCH = st.builds(
+    lambda arrives, needs, lasts, spare: Job(arrives, needs, lasts, lasts + spare),
+    st.integers(0, 9), SIZES, st.integers(1, 9), st.sampled_from([0, 0, 2]),
+)  # fmt: skip
+SERVICE = st.builds(Job, st.integers(0, 9), SIZES, st.integers(1, 20), st.none())
+
+
+def simulate(jobs: list[Job], each: Callable[[int, dict[str, Turn]], None] = lambda *_: None) -> list[int]:
+    """Return when each job starts. `each` sees all moments at which a job arrives or ends: the time and the turns."""
+    order = sorted(range(len(jobs)), key=lambda number: (jobs[number].arrives, number))
+    started: dict[int, int] = {}
+    now = min(job.arrives for job in jobs)
+    while len(started) < len(jobs):
+        live = {n: at for n, at in started.items() if now < at + jobs[n].lasts}
+        endings = [
+            Ending(at + most, jobs[n].needs) for n, at in live.items() if (most := jobs[n].most) is not None
+        ]
+        outlook = Outlook(room([jobs[n].needs for n in live]), endings, now=now, patience_s=HOUR)
+        queue = [
+            Waiting(str(n), Demand((jobs[n].needs,), lasts_s=jobs[n].most), now - jobs[n].arrives)
+            for n in order
+            if jobs[n].arrives <= now and n not in started
+        ]
+        found = alone(outlook, queue)
+        each(now, found)
+        started |= {int(key): now for key, turn in found.items() if turn.starts_at == now}
+        events = [*(job.arrives for job in jobs), *(at + jobs[n].lasts for n, at in started.items())]
+        later = [at for at in events if at > now]
+        assert later or len(started) == len(jobs), "somebody waits for ever"
+        now = min(later, default=now)
+    return [started[number] for number in range(len(jobs))]
+
+
+@settings(max_examples=examples(200), deadline=None)
+@given(st.lists(st.one_of(BATCH, BATCH, SERVICE), min_size=2, max_size=9))
+def test_nobody_delays_the_start_that_was_foreseen_for_the_first(jobs) -> None:
+    foreseen: dict[str, float] = {}
+
+    def each(now: int, found: dict[str, Turn]) -> None:
+        first = next(iter(found), None)
+        if first is not None and (at := found[first].starts_at) is not None:
+            assert at <= foreseen.get(first, at)
+            foreseen[first] = at
+
+    starts = simulate(jobs, each)
+    assert all(starts[int(key)] <= at for key, at in foreseen.items())
+
+
+STREAM = [Job(arrives, Resources(1, 1, 1), 20, None) for arrives in range(1, 16)]
+
+
+@settings(max_examples=examples(200), deadline=None)
+@given(st.integers(5, 8), st.lists(st.one_of(BATCH, SERVICE, SERVICE), min_size=2, max_size=9))
+@example(8, STREAM)
+def test_who_waits_for_services_starts_an_hour_after_they_have_made_room(cores, others) -> None:
+    # A service has half of the machine for two hours, and the first one waits for more than the other half.
+    first = Job(0, Resources(cores, 1, 1), 1, 1)
+    jobs = [Job(0, Resources(4, 4, 4), 2 * HOUR, None), first]
+    jobs += [replace(one, arrives=one.arrives + 1) for one in others]
+    starts = simulate(jobs)
+    # Only those that have started in its first hour may keep it waiting, and others for an hour at most.
+    early = [(job, at) for job, at in zip(jobs, starts, strict=True) if job is not first and at < HOUR]
+
+    def has_room(now: int) -> bool:
+        return max(_sum([first.needs, *(job.needs for job, at in early if now < at + job.lasts)])) <= 8
+
+    made_room = next(now for now in range(HOUR, 1_000) if has_room(now))
+    assert starts[1] <= made_room + HOUR
+
+
+def _sum(parts: list[Resources]) -> tuple[int, int, int]:
+    total = sum_of(parts)
+    return total.cpu_centicores, total.ram_bytes, total.disk_bytes
+
+
+def test_small_jobs_pass_a_large_one_without_delaying_it() -> None:
+    """A day of a busy machine: the queue loses no time to the job that needs all of it."""
+    jobs = [
+        Job(0, Resources(6, 1, 1), 50, 50),
+        Job(1, Resources(8, 1, 1), 20, 20),
+        *(Job(2 + n, Resources(2, 1, 1), 10, 10) for n in range(6)),
+    ]
+    starts = simulate(jobs)
+    assert starts[:2] == [0, 50]
+    assert starts[2:] == [2, 12, 22, 32, 70, 70]
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(st.lists(SIZES, max_size=6), st.lists(st.tuples(*[st.integers(1, 4)] * 3), max_size=2))
+def test_a_turn_never_gives_more_than_is_free(queue, used) -> None:
+    held = [Resources(*item) for item in used]
+    found = turns(room(held), *((str(n), Demand((item,))) for n, item in enumerate(queue)))
+    assert max(_sum([*held, *(queue[int(key)] for key in starting(found))])) <= 8
+
+
+def test_it_ends_in_time_or_fits_beside() -> None:
+    endings = (Ending(30, Resources(6, 1, 1)),)
+    first = ("first", demand(6, ram=2))
+    for name, one, goes in (
+        ("beside", demand(2), True),
+        ("not beside", demand(2, ram=7), False),
+        ("not beside, but in time", demand(2, ram=7, lasts_s=30), True),
+    ):
+        found = turns(room([Resources(6, 1, 1)]), first, (name, one), endings=endings)
+        assert (name in starting(found)) is goes, name
+        assert found["first"].starts_at == 30
+        assert found[name].behind == (() if goes else ("first",))
+
+
+@pytest.mark.parametrize(("waited", "passes"), [(0, ["short", "long", "service"]), (HOUR, ["short"])])
+def test_who_waits_for_a_service_lets_others_pass_for_an_hour(waited: float, passes: list[str]) -> None:
+    free = room([Resources(4, 1, 1)])
+    for name, lasts in (("short", HOUR), ("long", HOUR + 1), ("service", None)):
+        found = turns(free, ("first", demand(6)), (name, demand(2, lasts_s=lasts)), waited=waited)
+        assert found["first"].starts_at is None
+        assert (name in starting(found)) is (name in passes)
+        assert found["first"].missing[0].check == "cpu"
+
+
+def test_what_the_first_would_not_use_goes_to_others() -> None:
+    total = replace(TOTAL, gpus=(CARD,))
+    wants_gpu = Demand((Resources(2, 1, 1, (CARD,)),))
+    queue = [("gpu", wants_gpu), ("small", demand(6)), ("large", demand(1)), ("other gpu", wants_gpu)]
+    taken = FreeCapacity(view_of(total, [], [Resources(gpus=(CARD,))]), UNKNOWN)
+    assert starting(turns(taken, *queue, waited=HOUR)) == ["small"]
+    assert starting(turns(taken, *queue, endings=(Ending(9, Resources(gpus=(CARD,))),))) == ["small"]
+    assert starting(turns(FreeCapacity(view_of(total, [], []), UNKNOWN), *queue)) == ["gpu", "small"]
+
+
+def test_ports_and_the_machine_count_too() -> None:
+    queue = [
+        ("first", demand(1, static=frozenset({80}))),
+        ("second", demand(1, static=frozenset({80}))),
+        ("third", demand(1)),
+    ]
+    assert starting(turns(room([]), *queue)) == ["first", "third"]
+    freed = turns(room([], taken=frozenset({80})), *queue, endings=(Ending(9, Resources(), frozenset({80})),))
+    assert (starting(freed), freed["first"].starts_at) == (["third"], 9)
+    assert starting(turns(room([], headroom=Headroom(ram_bytes=2)), *queue)) == ["first", "third"]
+    few = turns(room([], ports=1), ("two", demand(1, dynamic=2)), ("none", demand(1)))
+    assert starting(few) == ["none"]
+
+
+def test_who_waits_for_something_else_does_not_close_the_machine() -> None:
+    outlook = Outlook(room([]), patience_s=HOUR)
+    assert outlook.join(Waiting("at night", demand(8)), held=True).starts_at is None
+    assert outlook.join(Waiting("now", demand(8))).starts_at == 0
+
+
+def test_many_ends_are_foreseen_no_later_than_they_are() -> None:
+    endings = tuple(Ending(at, Resources(1)) for at in range(1, 5 * MOMENTS_MAX))
+    total = Resources(len(endings), 8, 8)
+    for cores in (1, 7, len(endings)):
+        free = FreeCapacity(view_of(total, [], [Resources(len(endings))]), UNKNOWN)
+        starts_at = turns(free, ("first", demand(cores)), endings=endings)["first"].starts_at
+        assert starts_at is not None and cores - 5 <= starts_at <= cores
+
+
+CARDS = st.lists(st.sampled_from([CARD, replace(CARD, vram_bytes=10)]), max_size=1).map(tuple)
+PARTS = st.lists(
+    st.builds(Resources, st.integers(0, 4), st.integers(0, 4), st.integers(0, 4), CARDS), max_size=2
+)
+
+
+@settings(max_examples=examples(100), deadline=None)
+@given(st.lists(PARTS, max_size=4), st.sampled_from([0.0, HOUR]))
+def test_setting_aside_what_is_kept_leaves_the_room_of_the_queue(many, waited) -> None:
+    free = room([Resources(2, 2, 2)], replace(TOTAL, gpus=(CARD,)))
+    outlook = Outlook(free, patience_s=HOUR)
+    alone(outlook, [Waiting(str(n), Demand(tuple(parts)), waited) for n, parts in enumerate(many)])
+    left = outlook.room(None)
+    assert free.without(Demand((free.beyond(left),))).view.free == left.view.free
+
+
+def test_what_can_never_fit_is_told() -> None:
+    assert impossible(view_of(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
+    assert not impossible(view_of(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
+
+
+@given(
+    st.lists(st.tuples(st.integers(0, 10**9), *[st.integers(0, 1 << 60)] * 2), max_size=3),
+    st.sets(st.integers(1, 65_535)),
+    st.integers(0, 9),
+    st.sampled_from([None, 60.0]),
+)
+def test_a_demand_survives_its_row(parts, static, dynamic, lasts_s) -> None:
+    known = Demand(
+        tuple(Resources(*part) for part in parts), frozenset(static), dynamic, frozenset({"docker"}), lasts_s
+    )
+    assert Demand.parse(known.document()) == known
+    assert Demand.parse({}) == Demand()

@@ -1,0 +1,82 @@
+"""A pause of lending refuses the new work of other sites, and nothing else."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.models import Bid, UsageHour
+from deployments.remote.lending.selectors import core_hours_given
+from deployments.remote.lending.services import lending_pause
+from deployments.rules import states
+from deployments.rules.reasons import may_pass
+from node.models import Node
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.deployments.remote.conftest import node, other, site  # noqa: F401 - fixtures
+
+pytestmark = pytest.mark.django_db
+
+
+def pause(*, paused: bool = True) -> None:
+    lending_pause(Node.objects.get().identity, paused=paused)
+
+
+@pytest.fixture
+def guest(request: pytest.FixtureRequest) -> Any:
+    return request.getfixturevalue("site")
+
+
+def test_a_paused_site_refuses_bids_for_a_reason_that_may_pass(guest: Orchestrator) -> None:
+    pause()
+    guest.bid(1, "one")
+    refused = Bid.objects.get()
+    assert [one["check"] for one in refused.reasons] == ["lending"]
+    assert may_pass(["n"], refused.reasons)
+    pause(paused=False)
+    guest.run("one", number=2)
+    assert guest.row("one", 2).status == "running"
+
+
+def test_a_bid_from_before_the_pause_is_withdrawn(guest: Orchestrator) -> None:
+    guest.bid(1, "one")
+    pause()
+    with pytest.raises(Refusal, match="paused lending"):
+        guest.wish("hold", "one").send()
+
+
+def test_what_runs_goes_on_and_what_has_ended_stays_ended(guest: Orchestrator) -> None:
+    guest.run("one", "two")
+    guest.stop("one")
+    pause()
+    guest.start("one")
+    assert "paused lending" in guest.row("one").detail
+    assert (guest.row("two").status, guest.row("two").stopping) == ("running", False)
+    guest.start("two")
+    world.ended(guest.row("two"), "stopped", None)
+    deployment_advance(guest.key)
+    assert guest.row("two").status == "pending"
+
+
+def test_the_people_of_the_site_are_not_affected(guest: Orchestrator) -> None:
+    pause()
+    own = world.submit(guest.node, world.make_owner(), world.ensemble({"own": world.allocation()}))
+    assert deployment_advance(own.pk) == states.PROVISIONING
+
+
+def test_only_the_hours_of_other_sites_count_as_given(guest: Orchestrator) -> None:
+    now, own = datetime(2026, 3, 10, 12, tzinfo=UTC), world.make_owner()
+    held: list[tuple[Identity, int]] = [(guest.site, 0), (guest.site, 2), (guest.site, 3), (own, 0)]
+    for number, (owner, ago) in enumerate(held):
+        hour = now - timedelta(days=ago)
+        UsageHour.objects.create(
+            hour=hour, deployment_key=str(number), node=guest.node, owner=owner, cpu_held_ms=7_200_000
+        )
+    by_day, by_site = core_hours_given(now, 3)
+    assert by_day == {date(2026, 3, 8): 2, date(2026, 3, 9): 0, date(2026, 3, 10): 2}
+    assert by_site == {"orchestrator": 4}

@@ -1,0 +1,57 @@
+"""The member `backup` of an allocation, in an ensemble and in a compose file."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from deployments.rules.versions import outline
+from deployments.spec.ensemble import Parsed, parse_document
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import BackupSpec
+from deployments.spec.ensemble.parts import part_of
+from deployments.spec.translate import translate
+from tests.unit.deployments import world
+
+WRITTEN = {"command": ["dump", "-a"], "timeout": "1h", "pause": True, "leave_out": ["/cache/"]}
+READ = BackupSpec(("dump", "-a"), 3600 * 10**9, True, ("/cache",))
+DOCKER = {"executor": "docker", "execution": {"type": "docker", "image": "db"}}
+
+
+def parsed(**members: Any) -> Parsed:
+    return parse_document(world.ensemble({"db": world.allocation("service") | members}))
+
+
+def test_it_is_stored_with_the_version_and_no_provider_sees_it() -> None:
+    ensemble, plain = parsed(backup=WRITTEN, **DOCKER).required(), parsed(**DOCKER).required()
+    assert ensemble.allocations["db"].backup == READ
+    assert parse_document(ensemble_document(ensemble)).ensemble == ensemble
+    assert part_of(ensemble, ensemble.nodes) == part_of(plain, plain.nodes)
+    assert outline(ensemble)["db"].hash == outline(plain)["db"].hash
+
+
+@pytest.mark.parametrize(
+    ("backup", "member"),
+    [
+        ({"command": "pg_dump"}, "command"),
+        ({"timeout": "1m"}, "timeout"),
+        ({"command": ["a"], "timeout": "7h"}, "timeout"),
+        ({"leave_out": ["cache"]}, "leave_out"),
+        ({"pause": True}, "pause"),  # a sandboxed process
+    ],
+)
+def test_a_wrong_member_is_named_with_a_remedy(backup: dict[str, Any], member: str) -> None:
+    (error,) = parsed(backup=backup).errors
+    assert error.path == f"allocations.db.backup.{member}" and error.hint
+
+
+@pytest.mark.parametrize(
+    ("command", "words"), [("[dump, -a]", READ.command), ("a > b", ("/bin/sh", "-c", "a > b"))]
+)
+def test_a_service_of_a_compose_file_has_it_in_x_dms(command: str, words: tuple[str, ...]) -> None:
+    backup = f"{{command: {command}, timeout: 1h, pause: true, leave_out: /cache}}"
+    ensemble = translate(f"services: {{db: {{image: a, x-dms: {{backup: {backup}}}}}}}", project="p").ensemble
+    assert ensemble and ensemble.allocations["db"].backup == BackupSpec(
+        words, READ.timeout_ns, True, READ.leave_out
+    )

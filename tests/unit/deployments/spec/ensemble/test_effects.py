@@ -1,0 +1,160 @@
+"""Every member of the format does something, or is on the one list of those that do nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.given import read_given
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.bidding import offers
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.effects import IDLE
+from deployments.spec.ensemble.schema import ensemble_schema
+from tests.support.require import ROOT
+from tests.unit.deployments import world
+
+# Where each member is acted on: the file, and the words there that read it. A new member of the schema needs a line
+# here, or one in `deployments/spec/ensemble/effects.py`.
+ACTED_ON = {
+    "version": ("deployments/spec/ensemble/members/root_members.py", "one_version"),
+    "edges": ("deployments/placement/services/choice.py", "ensemble.edges"),
+    "supervisor": ("deployments/lifecycle/allocation/rules/recovery.py", "ensemble.supervisor"),
+    "scripts": ("workers/runner/request.py", "scripts"),
+    "exclude_peers": ("deployments/placement/bids/rules/request.py", "ensemble.exclude_peers"),
+    "contracts": ("deployments/submit.py", "ensemble.contracts"),
+    "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
+    "escalation_strategy": ("deployments/lifecycle/allocation/rules/recovery.py", "escalation_strategy"),
+    "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
+    "schedule": ("deployments/lifecycle/schedule/rules.py", "timing.schedule"),
+    "time_zone": ("deployments/lifecycle/schedule/rules.py", "timing.time_zone"),
+    "if_running": ("deployments/lifecycle/schedule/rules.py", "timing.if_running"),
+    "if_missed": ("deployments/lifecycle/schedule/rules.py", "timing.if_missed"),
+    "hours": ("deployments/lifecycle/version/hours.py", "timing.hours"),
+    "egress": ("deployments/access/firewall/selectors.py", "one.sealed"),
+    "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
+    "spread_evenly": ("deployments/spec/ensemble/copies.py", "ensemble.spread_evenly"),
+    "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
+    "volumes": ("deployments/spec/ensemble/members/volumes.py", "roots"),
+    "resources": ("deployments/spec/ensemble/members/resources.py", "templates"),
+    "subnet": ("deployments/access/subnet/clients/selectors.py", "ensemble.subnet_join"),
+    "nodes.*.allocations": ("deployments/placement/services/commit.py", "allocation"),
+    "nodes.*.ports": ("deployments/placement/services/commit.py", "spec.ports"),
+    "nodes.*.location": ("deployments/placement/bids/services/bidding.py", "location_reasons"),
+    "nodes.*.peer": ("deployments/placement/bids/services/bidding.py", "asked.peer"),
+    "nodes.*.failure_recovery": ("deployments/rules/versions.py", "node.redeploys"),
+    "nodes.*.redundancy": ("deployments/rules/versions.py", "node.redundancy"),
+    "allocations.*.type": ("deployments/lifecycle/allocation/services/reports.py", "is_task"),
+    "allocations.*.executor": ("workers/runner/request.py", "allocation.executor"),
+    "allocations.*.execution": ("workers/runner/request.py", "spec.workload"),
+    "allocations.*.dns_name": ("workers/runner/request.py", "dns_name"),
+    "allocations.*.volume": ("workers/volume/folders.py", "mount_destination"),
+    "allocations.*.volumes": ("deployments/spec/ensemble/members/volumes.py", '"volumes"'),
+    "allocations.*.healthcheck": ("deployments/lifecycle/allocation/services/health.py", "healthcheck"),
+    "allocations.*.failure_recovery": (
+        "deployments/lifecycle/allocation/rules/recovery.py",
+        "failure_recovery",
+    ),
+    "allocations.*.depends_on": ("deployments/spec/ensemble/graph.py", "depends_on"),
+    "allocations.*.wait_for": ("deployments/engine/rules/starting.py", "spec.wait_for"),
+    "allocations.*.ready_when": ("deployments/placement/services/commit.py", "ready_when"),
+    "keys": ("deployments/spec/ensemble/members/allocations.py", "roots.keys"),
+    "allocations.*.keys": ("workers/secret/fetching.py", "declared.keys"),
+    "allocations.*.provision": ("workers/runner/request.py", "spec.provision"),
+    "allocations.*.restart": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.restart"),
+    "allocations.*.retry": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.retry"),
+    "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
+    "allocations.*.results": ("workers/files/results.py", "declared.results"),
+    "allocations.*.backup": ("deployments/storage/backup/selectors.py", "spec.backup"),
+    "allocations.*.revision": ("deployments/rules/versions.py", "spec.revision"),
+    "allocations.*.replicas": ("deployments/spec/ensemble/copies.py", "spec.replicas"),
+    "allocations.*.spread": ("deployments/spec/ensemble/copies.py", ".spread"),
+    "allocations.*.group": ("deployments/spec/ensemble/groups.py", "spec.group"),
+    "allocations.*.copy_of": ("deployments/rules/versions.py", "copy_of"),
+    "allocations.*.update": ("deployments/rules/versions.py", "spec.update"),
+    "allocations.*.rollback": ("deployments/rules/versions.py", "spec.rollback"),
+    "allocations.*.resources.cpu.cores": ("node/machine/rules/resources.py", "cpu_centicores"),
+    "allocations.*.resources.cpu.architecture": ("node/machine/rules/resources.py", "demand.architectures"),
+    "allocations.*.resources.cpu.vendor": ("node/machine/rules/resources.py", "demand.vendors"),
+    "allocations.*.resources.cpu.model": ("node/machine/rules/resources.py", "demand.models"),
+    "allocations.*.resources.cpu.clock_speed": ("node/machine/rules/resources.py", "demand.clock_hz"),
+    "allocations.*.resources.cpu.limit": ("deployments/rules/limits.py", "offered.cpu_centicores"),
+    "allocations.*.resources.ram.limit": ("deployments/rules/limits.py", "offered.ram_bytes"),
+    "allocations.*.resources.disk.limit": ("deployments/rules/limits.py", "offered.disk_bytes"),
+    "allocations.*.resources.ram.size": ("node/machine/rules/resources.py", "ram_bytes"),
+    "allocations.*.resources.disk.size": ("node/machine/rules/resources.py", "disk_bytes"),
+    "allocations.*.resources.gpus": ("node/machine/rules/gpus.py", "match_gpus"),
+}
+A = "allocations.a"
+
+
+def members(schema: dict[str, Any], path: str = "") -> Iterator[str]:
+    """Yield every member of the schema, down to those that have a line in one of the two lists."""
+    for name, below in schema.get("properties", {}).items():
+        where = f"{path}.{name}" if path else name
+        if where in IDLE or where in ACTED_ON:
+            yield where
+            continue
+        more = [*members(next(iter(below.get("anyOf", [below]))), where)]
+        if isinstance(each := below.get("additionalProperties"), dict):
+            more += members(each, f"{where}.*")
+        yield from more or [where]
+
+
+def given(**changes: Any) -> str:
+    tree = world.ensemble({"a": world.allocation("service", **changes.pop("allocation", {}))})
+    tree["nodes"]["here"] |= changes.pop("node", {})
+    return json.dumps(tree | changes)
+
+
+def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
+    found = set(members(ensemble_schema()))
+    assert found - IDLE.keys() - ACTED_ON.keys() == set()
+    assert ACTED_ON.keys() - found == set()
+    silent = {path for path, (file, words) in ACTED_ON.items() if words not in (ROOT / file).read_text()}
+    assert silent == set()
+
+
+@pytest.mark.parametrize(
+    ("changes", "path"),
+    [
+        ({"allocation": {"keys": [{"type": "ssh", "file": "ssh-rsa A"}]}}, f"{A}.keys"),
+        (
+            {"node": {"location": {"reject": [{"continent": "EU", "asn": 1}]}}},
+            "nodes.here.location.reject[0].asn",
+        ),
+    ],
+)
+def test_what_has_no_effect_is_told_and_strict_refuses_it(changes: dict[str, Any], path: str) -> None:
+    text = given(**changes)
+    parsed = parse(text)
+    assert [problem.path for problem in parsed.doubts] == [path]
+    assert parsed.document()["valid"] and parsed.document()["warnings"][0]["path"] == path
+    with pytest.raises(Refusal) as refused:
+        read_given(text, strict=True)
+    assert refused.value.code == "warnings" and path in refused.value.detail
+
+
+def test_what_asks_for_nothing_is_not_warned_of() -> None:
+    text = given(node={"redundancy": 0}, subnet={"join": False}, contracts={}, keys={})
+    assert parse(text).doubts == ()
+    read_given(text, strict=True)
+
+
+@pytest.mark.django_db
+def test_a_glusterfs_volume_is_refused_while_bidding() -> None:
+    volume = {"type": "glusterfs", "servers": ["192.0.2.1"], "mount_destination": "/data"}
+    text = given(allocation={"volume": [volume]})
+    assert [fault["path"] for fault in parse(text).document()["errors"]] == [f"{A}.volume[0].type"]
+    node, owner = world.make_node(), world.make_owner()
+    asked = Requested.of(parse(text).required())
+    heard = Requested.parse(asked.document("e" * 8, 0))
+    for requested in (asked, heard):
+        (reason,) = offers(node, requested, None, owner=owner)["here"]
+        assert reason["check"] == "volume" and "glusterfs" in reason["message"]
+    # An earlier release reads the list of allowances alone, and no owner allows this one.
+    assert asked.document("e" * 8, 0)["Request"][0]["V1"]["Allowances"] == ["glusterfs"]

@@ -1,0 +1,177 @@
+"""People's text stays text on every way into an ensemble, and nothing that they give is dropped without a word."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.container.rules import tree
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.text.placeholders import resolve_text
+from deployments.spec.template.library import templates
+from deployments.spec.template.rules import fill, read
+from deployments.spec.translate import translate
+from dmsweb.cli.files.compose import FILES_MAX, converted, lister
+from dmsweb.cli.run.run import literal
+from dmsweb.cli.run.single import Single, Unclear, variables
+from tests.support.require import ROOT
+
+PIECES = ["{{ name }}", "{$name}", "${HOME}", "$${A}", "${A:-${B}}", "$", "{", "}", "${", "x", "#", '"', "\\"]
+TEXTS = st.lists(st.sampled_from(PIECES), min_size=1, max_size=4).map("".join)
+LARGE = "A=some value\n" * 100_000
+
+
+def params(ensemble: str | None) -> Any:
+    (spec,) = parse(ensemble or "").required().allocations.values()
+    return spec.workload.document()
+
+
+def run(**options: Any) -> Any:
+    return params(
+        literal(Single(executor="docker", image="x", cpu=1, ram="1", disk="1", **options).ensemble())
+    )
+
+
+@given(TEXTS)
+@example("${secret:NAME}")
+def test_text_in_a_compose_file_stays_text(text: str) -> None:
+    written = text.replace("$", "$$")
+    one = {"image": "x", "command": [written], "environment": {"A": "$A"}, "labels": {text: written}}
+    done = translate(json.dumps({"services": {"a": one}}), environ={"A": text})
+    found = params(resolve_text(done.text or "", Path(), {}))
+    assert (found["cmd"], found["environment"], found["labels"]) == ([text], [f"A={text}"], {text: text})
+
+
+@given(TEXTS)
+def test_arguments_of_run_stay_text(text: str) -> None:
+    found = run(command=[text], environment=variables([f"A={text}"], [], {}))
+    assert (found["cmd"], found["environment"]) == ([text], [f"A={text}"])
+
+
+def test_run_takes_no_secret_from_a_value_that_is_literal(tmp_path: Path) -> None:
+    (tmp_path / "e").write_text("A='${secret:X}'\nB=${secret:X}\n")
+    given = variables(["C", "D=${secret:X}"], [str(tmp_path / "e")], {"C": "${secret:X}"})
+    found = run(command=[], environment=given)
+    assert found["environment"] == ["A=${secret:X}", "C=${secret:X}"]
+    assert found["secret_environment"] == ["B=${secret:X}", "D=${secret:X}"]
+
+
+@given(TEXTS)
+def test_text_in_a_form_stays_text_and_comes_back(text: str) -> None:
+    form = templates(Path("/nowhere"))["container"]
+    (field,) = (one.name for one in form.fields if one.kind == "variables")
+    entries = f"A={text}\nB=${{secret:X}}"
+    source = fill(form, form.defaults | {field: entries})
+    assert params(source)["environment"] == [f"A={text}"]
+    assert params(source)["secret_environment"] == ["B=${secret:X}"]
+    assert (read(form, source) or {})[field] == entries
+
+
+def test_the_command_of_a_single_container_stays_text() -> None:
+    sizes = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
+    execution = {"image": "x", "cmd": ["${A:-${B}} {{ name }}", "$${A}"]}
+    made = tree("a", executor="docker", kind="task", execution=execution, resources=sizes, ports=[])
+    assert params(json.dumps(made))["cmd"] == ["${A:-${B}} {{ name }}", "${A}"]
+
+
+def test_translate_prints_utf_8_in_any_locale() -> None:
+    done = subprocess.run(
+        [ROOT / "dms", "translate", "-"],
+        input="services: {a: {image: x, environment: {NAME: Zoë}}}".encode(),
+        env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"},
+        capture_output=True,
+        check=True,
+    )
+    assert params(done.stdout.decode())["environment"] == ["NAME=Zoë"]
+
+
+def test_a_placeholder_keeps_its_anchor() -> None:
+    assert resolve_text("a: &a ${A}\nb: *a", Path(), {"A": "x"}) == 'a: &a "x"\nb: *a'
+
+
+@pytest.mark.parametrize(
+    ("compose", "name"),
+    [
+        ("services: {a: {image: x}}", ".env"),
+        ("services: {a: {image: x, env_file: a.env}}", "a.env"),
+        ("services: {a: {image: x, env_file: [{path: a.env, required: false}]}}", "a.env"),
+        ("include: [other/compose.yaml]", "other/.env"),
+        ("include: [other/large.yaml]", "other/large.yaml"),
+    ],
+)
+def test_a_file_over_the_limit_is_refused_by_name(tmp_path: Path, compose: str, name: str) -> None:
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other" / "compose.yaml").write_text("services: {a: {image: x}}")
+    (tmp_path / name).write_text(LARGE)
+    done = converted(["compose.yaml"], tmp_path, content=compose.encode())
+    assert [(error.file, "larger than 1024 KiB" in error.message) for error in done.errors] == [(name, True)]
+
+
+def test_a_dotenv_that_is_a_pipe_is_refused_and_a_folder_is_none(tmp_path: Path) -> None:
+    compose = b"services: {a: {image: x}}"
+    (tmp_path / ".env").mkdir()
+    assert converted(["compose.yaml"], tmp_path, content=compose).text
+    (tmp_path / ".env").rmdir()
+    os.mkfifo(tmp_path / ".env")
+    with pytest.raises(Refusal, match="named pipe"):
+        converted(["compose.yaml"], tmp_path, content=compose)
+
+
+def test_run_reads_an_env_file_only_up_to_the_limit() -> None:
+    with pytest.raises(Unclear, match="larger than 1024 KiB"):
+        variables([], ["/dev/zero"], {})
+
+
+def test_run_reads_an_env_file_that_windows_has_saved(tmp_path: Path) -> None:
+    (tmp_path / "e").write_text("A=1\r\n", encoding="utf-16")
+    assert variables([], [str(tmp_path / "e")], {}) == ["A=1"]
+
+
+@pytest.mark.parametrize(
+    ("content", "said"), [(LARGE.encode(), "larger than"), (b"\xff", "no UTF-8")], ids=["large", "binary"]
+)
+def test_a_default_does_not_hide_a_file_that_cannot_be_used(
+    tmp_path: Path, content: bytes, said: str
+) -> None:
+    (tmp_path / "f").write_bytes(content)
+    with pytest.raises(Refusal, match=said):
+        resolve_text("a: ${file:f:-default}", tmp_path, {})
+
+
+def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
+    for number in range(FILES_MAX - 50):
+        (tmp_path / str(number)).mkdir()
+        (tmp_path / str(number) / "file").touch()
+    assert lister(tmp_path)(".") == ()
+
+
+@pytest.mark.parametrize(
+    "member",
+    [
+        "security_opt: [{no-new-privileges: true}]",
+        "cap_drop: [[ALL]]",
+        "depends_on: [{db: {condition: service_healthy}}]",
+        "labels: {a: {b: c}}",
+        "extra_hosts: {db: {address: 10.0.0.1}}",
+    ],
+)
+def test_an_item_in_the_wrong_form_is_listed(member: str) -> None:
+    (note,) = translate(f"services: {{a: {{image: x, {member}}}}}").not_carried
+    assert note.path.startswith(f"services.a.{member.partition(':')[0]}")
+
+
+def test_a_number_of_many_digits_is_an_error_like_any_other() -> None:
+    digits = "0" * 8 + "1" * 5000
+    done = translate(json.dumps({"services": {"a": {"image": "x", "healthcheck": {"retries": digits}}}}))
+    assert "is no number" in done.not_carried[0].message
+    execution = {"type": "docker", "image": "x", "expose": [digits]}
+    errors = parse(json.dumps({"allocations": {"a": {"executor": "docker", "execution": execution}}})).errors
+    assert any(".expose" in error.path for error in errors)

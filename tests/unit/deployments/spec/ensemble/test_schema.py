@@ -1,0 +1,117 @@
+"""The JSON Schema accepts what the parser accepts without a warning, and docs/ensembles.md lists the same members."""
+
+import re
+from pathlib import Path
+
+import jsonschema  # type: ignore[import-untyped]
+import pytest
+
+from deployments.placement.matching.cost import WEIGHTS
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble import parse as parse_text
+from deployments.spec.ensemble.keywords import keywords
+from deployments.spec.ensemble.members import (
+    allocations,
+    healthcheck,
+    nodes,
+    resources,
+    root_members,
+    updates,
+    volumes,
+)
+from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.schema import ensemble_schema
+from deployments.spec.ensemble.text.load import load
+from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
+from deployments.spec.ensemble.text.tree import plain
+from deployments.spec.ensemble.workload.reading import SHAPES
+
+HOME = Path(__file__).resolve().parents[5]
+EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))
+PAGE = (HOME / "docs" / "ensembles.md").read_text()
+SCHEMA = ensemble_schema()
+
+
+def test_schema_is_a_schema():
+    jsonschema.Draft202012Validator.check_schema(SCHEMA)
+
+
+def table_of_the_page(heading: str) -> list[list[str]]:
+    """Return the cells of the rows of the table under a heading of docs/ensembles.md."""
+    section = re.split(rf"^#+ {heading}$", PAGE, flags=re.MULTILINE)[1].split("\n#")[0]
+    lines = [line for line in section.splitlines() if line.startswith("| ")]
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[1:]]
+
+
+def names_in(cell: str) -> list[str]:
+    """Return the words in backticks."""
+    return re.findall(r"`([^`]+)`", cell)
+
+
+@pytest.mark.parametrize(
+    ("heading", "schema"),
+    [
+        ("Root", root_members.SCHEMA),
+        ("Allocation", allocations.SCHEMA),
+        ("Update and rollback", updates.UPDATE),
+        ("Health check", healthcheck.SCHEMA),
+        ("Volumes", volumes.SCHEMA),
+        ("Node", nodes.SCHEMA),
+    ],
+)
+def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
+    rows = {name: row for row in table_of_the_page(heading) for name in names_in(row[0])}
+    assert rows.keys() - root_members.ROOT.quiet.keys() == schema["properties"].keys()
+    for name, member in schema["properties"].items():
+        about = " ".join(rows[name]).replace('"', "")
+        assert set(member.get("enum", ())) <= set(names_in(about)), name
+        assert name not in schema.get("required", ()) or "required" in about, name
+        assert not member.get("default") or str(member["default"]) in rows[name][-1], name
+
+
+def test_the_page_lists_each_member_of_resources():
+    found = set()
+    for first, about in table_of_the_page("Resources"):
+        part, _, name = names_in(first)[0].partition(".")
+        found |= {(part, each) for each in ([name, *names_in(first)[1:]] if name else names_in(about))}
+    parts = {"cpu": resources.CPU, "ram": resources.RAM, "disk": resources.DISK, "gpus": resources.GPU}
+    assert found == {(part, name) for part, table in parts.items() for name in table}
+
+
+def test_the_page_lists_the_members_of_each_execution():
+    rows = {
+        name: {*names_in(row[1]), *names_in(row[2])}
+        for row in table_of_the_page("Execution")
+        for name in names_in(row[0])
+    }
+    known = {executor: shape.known - {"type"} for executor, shape in SHAPES.items()}
+    assert rows == known | {"null": set()}
+
+
+@pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
+def test_schema_accepts_the_examples(path):
+    text = PLACEHOLDER.sub(UNPACKED, path.read_text())
+    assert parse(text).errors == ()
+    root = load(text, Report())
+    assert root is not None
+    jsonschema.validate(plain(root), SCHEMA)
+
+
+def test_the_help_of_the_editor_names_every_key_and_inserts_what_is_valid():
+    groups = {group.name.split(":")[0]: {key.name: key for key in group.keys} for group in keywords()}
+    root = groups["At the root"]
+    assert set(root) == set(SCHEMA["properties"])
+    assert all(key.about for keys in groups.values() for key in keys.values())
+    assert (root["spread"].about, root["spread"].default) == ("no two nodes on the same machine", "false")
+    weights = groups["In weights"]
+    assert set(weights) == set(WEIGHTS)
+    assert (weights["price"].values, weights["price"].default) == ("0 to 1000", "4")
+    one = (
+        "{type: task, executor: 'null', resources: {cpu: {cores: 1}, ram: {size: 1}, disk: {size: 1}}, "
+        "execution: {type: 'null'}}"
+    )
+    both = "{node1: {allocations: [a]}, node2: {allocations: [b]}}"
+    base = f"allocations:\n  a: {one}\n  b: {one}\nnodes: {both}\n"
+    for key in root.values():
+        if key.snippet:
+            assert parse_text(f"{base}{key.snippet}\n").errors == (), key.name

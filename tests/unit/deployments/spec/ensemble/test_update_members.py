@@ -1,0 +1,84 @@
+"""`update` and `rollback` say how instances are replaced, in an ensemble and in a compose file."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from deployments.spec.ensemble import Parsed, parse_document
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import UpdateSpec
+from deployments.spec.ensemble.parts import for_release
+from deployments.spec.translate import translate
+from tests.unit.deployments import world
+
+WRITTEN = {
+    "order": "start-first",
+    "parallelism": 0,
+    "delay": "2s",
+    "monitor": "1m",
+    "failure_action": "continue",
+    "max_failure_ratio": 0.25,
+}
+READ = UpdateSpec("start-first", 0, 2 * 10**9, 60 * 10**9, "continue", 0.25)
+COMPOSE = """
+services:
+  web:
+    image: a
+    deploy:
+      replicas: 2
+      update_config: %s
+      rollback_config: {parallelism: "${MANY:-2}"}
+"""
+
+
+def parsed(**members: Any) -> Parsed:
+    return parse_document(world.ensemble({"web": world.allocation("service", **members)}))
+
+
+def test_the_members_survive_the_way_to_another_site() -> None:
+    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").required()
+    web = ensemble.allocations["web"]
+    assert (web.update, web.rollback, web.service) == (READ, UpdateSpec(failure_action="pause"), "shop")
+    assert parse_document(ensemble_document(ensemble)).ensemble == ensemble
+
+
+def test_an_earlier_release_gets_none_of_them() -> None:
+    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").required()
+    assert for_release(ensemble, "0.2.0") == parsed().required()
+
+
+@pytest.mark.parametrize(
+    ("key", "member", "value"),
+    [
+        ("update", "order", "start_first"),
+        ("update", "parallelism", -1),
+        ("update", "delay", 5),
+        ("update", "monitor", "2d"),
+        ("update", "max_failure_ratio", 2),
+        ("rollback", "failure_action", "rollback"),
+    ],
+)
+def test_a_wrong_value_is_named(key: str, member: str, value: object) -> None:
+    (error,) = parsed(**{key: {member: value}}).errors
+    assert error.path == f"allocations.web.{key}.{member}"
+
+
+def test_a_compose_file_says_the_same() -> None:
+    done = translate(COMPOSE % WRITTEN)
+    assert done.ensemble is not None and not done.not_carried
+    assert {(one.copy_of, one.update, one.rollback) for one in done.ensemble.allocations.values()} == {
+        ("web", READ, UpdateSpec(parallelism=2, failure_action="pause"))
+    }
+
+
+def test_a_compose_file_without_a_failure_action_goes_back() -> None:
+    ensemble = translate(COMPOSE % "{delay: 0s}").ensemble
+    assert ensemble is not None and ensemble.allocations["web-1"].update == UpdateSpec()
+
+
+@pytest.mark.parametrize("config", ["{order: first}", "{paralelism: 2}"])
+def test_a_mistake_in_a_compose_file_is_refused(config: str) -> None:
+    error, *_ = translate(COMPOSE % config).errors
+    assert error.path.startswith("services.web") and error.line

@@ -1,0 +1,71 @@
+"""A site takes templates from a Git repository, and brings them up to date."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.outside import OUTSIDE
+from deployments.spec.template.library import templates
+from deployments.spec.template.services import source_add, source_remove, sources
+from tests.support.git_server import git, serving
+from tests.unit.deployments.world import make_node
+from workers.files.git import fetched
+from workers.files.store import Store
+from workers.files.web import ALLOWED_VARIABLE
+
+pytestmark = pytest.mark.django_db
+
+
+def write(folder: Path, name: str, text: str, **fields: object) -> None:
+    (folder / f"{name}.yaml").write_text(text)
+    (folder / f"{name}.form.json").write_text(json.dumps({"name": name.title(), "fields": fields}))
+    git(folder, "add", ".")
+    git(folder, "commit", "-qm", f"Change {name}")
+
+
+@pytest.fixture
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Path, str]]:
+    """A repository on a server of its own, and its address."""
+    make_node()
+    monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
+    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+    folder = tmp_path / "served" / "lab.git"
+    folder.mkdir(parents=True)
+    git(folder, "init", "-q", "-b", "main")
+    write(folder, "flow", "a: {{ a }}\n", a={"default": "1"})
+    write(folder, "wrong", "a: {{ b }}\n", a={})
+    with serving(folder.parent) as url:
+        yield folder, f"{url}/lab.git/.git"
+
+
+def test_a_repository_gives_templates_until_it_is_removed(
+    repository: tuple[Path, str], tmp_path: Path
+) -> None:
+    (folder, address), own = repository, tmp_path / "templates"
+    added = source_add(own, address)
+    assert (added.templates, added.wrong) == (("flow",), ("wrong: the form has no field for b",))
+    assert templates(own)["flow"].title == "Flow"
+    write(folder, "wrong", "a: {{ a }}\n", a={})
+    assert source_add(own, address).templates == ("flow", "wrong")
+    (listed,) = sources(own)
+    assert listed.commit == git(folder, "rev-parse", "HEAD")
+    source_remove(own, listed.name)
+    assert "flow" not in templates(own)
+    assert not list(own.iterdir())
+
+
+def test_a_repository_without_templates_changes_nothing(repository: tuple[Path, str], tmp_path: Path) -> None:
+    (folder, address), own = repository, tmp_path / "templates"
+    before = source_add(own, address)
+    git(folder, "rm", "-q", "flow.yaml")
+    git(folder, "commit", "-qm", "Remove it")
+    with pytest.raises(Refusal, match="has no templates") as refused:
+        source_add(own, address)
+    assert len(refused.value.reasons) == 2
+    assert list(sources(own)) == [before]

@@ -1,0 +1,156 @@
+"""Templates: the ensemble and the form say the same, whatever people write into a field."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.template.library import OURS, read_template, templates
+from deployments.spec.template.rules import fill, read, template
+
+ALL = templates(Path("/nowhere"))
+TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40).map(str.strip)
+
+
+@pytest.mark.parametrize("name", ALL)
+def test_a_template_is_valid_with_its_defaults_and_is_read_back(name: str) -> None:
+    one = ALL[name]
+    text = fill(one, one.defaults)
+    parsed = parse(text)
+    assert (parsed.faults, parsed.doubts) == ((), ())
+    assert read(one, text) == one.defaults
+
+
+def test_all_files_are_templates() -> None:
+    assert {path.name.partition(".")[0] for path in OURS.iterdir()} == set(ALL)
+
+
+@example(image="a\u2028b\x85c", words=["\ufeff", "\x7f"], variables=[("A", "\u2029")], port=1)
+@given(
+    image=TEXT.filter(bool),
+    words=st.lists(TEXT, max_size=4),
+    variables=st.lists(st.tuples(st.from_regex(r"\A[A-Z]{1,5}\Z"), TEXT), max_size=3),
+    port=st.integers(1, 65_535),
+)
+def test_no_text_changes_the_structure(image, words, variables, port) -> None:
+    one = ALL["container"]
+    lines = [f"{name}={' '.join(value.split())}".strip() for name, value in variables]
+    values = one.defaults | {
+        "image": image,
+        "command": shlex.join(words),
+        "variables": "\n".join(lines),
+        "port": str(port),
+        "gpus": "0",
+    }
+    text = fill(one, values)
+    assert read(one, text) == values
+    ensemble = parse(text).ensemble
+    if ensemble is not None:
+        params = ensemble.allocations["main"].workload.document()
+        assert (params["image"], params.get("cmd", [])) == (image, words)
+        assert (params.get("environment", []), params["expose"]) == (lines, [port])
+
+
+@pytest.mark.parametrize("name", ALL)
+def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
+    one = ALL[name]
+    values = one.defaults | {"folder": "a" * 64}
+    text = fill(one, values)
+    ensemble = parse(text).ensemble
+    assert ensemble is not None
+    params = next(iter(ensemble.allocations.values())).workload.document()
+    assert params["files"] == [{"path": "/work", "bundle": "a" * 64, "read_only": False}]
+    assert params["working_directory"] == "/work"
+    assert read(one, text) == values == read(one, text.replace("\n", "\r\n"))
+
+
+@given(
+    names=st.lists(st.from_regex(r"\A[a-z]{1,6}\Z"), max_size=3, unique=True),
+    results=st.lists(TEXT.filter(bool), max_size=3),
+    folder=TEXT.filter(lambda text: ":" not in text),
+)
+def test_volumes_and_results_are_read_back(names, results, folder) -> None:
+    one = ALL["container"]
+    mounts = [f"{name}:/{name}{folder}" for name in names]
+    values = one.defaults | {"volumes": shlex.join(mounts), "results": shlex.join(results)}
+    assert read(one, fill(one, values)) == values
+
+
+def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
+    one = ALL["container"]
+    text = fill(one, one.defaults)
+    for other in (
+        "",
+        text + "further: 1\n",
+        text.replace("type: docker", "type: process"),
+        text.replace("cores: 1", "cores: a"),
+    ):
+        assert read(one, other) is None
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "said"),
+    [
+        ("cores", "many", "Cores: 'many' does not fit"),
+        ("cores", "-1", "Cores"),
+        ("port", "70000", "Port to open"),
+        ("port", "1.5", "Port to open"),
+        ("command", "echo 'a", "Command"),
+        ("variables", "HOME", "Variables"),
+        ("volumes", "data", "Volumes"),
+        ("volumes", "/etc:/data", "Volumes"),
+        ("results", "'out", "Results"),
+        ("type", "both", "Service or task"),
+        ("image", "", "Image: a value is required"),
+    ],
+)
+def test_a_wrong_value_names_its_field(field: str, value: str, said: str) -> None:
+    one = ALL["container"]
+    with pytest.raises(Refusal, match=said) as refused:
+        fill(one, one.defaults | {field: value})
+    assert refused.value.members == {"field": field}
+
+
+def test_a_template_of_the_site_replaces_ours_and_a_wrong_one_is_left_out(tmp_path: Path) -> None:
+    folder = tmp_path / "lab"
+    folder.mkdir()
+    (folder / "container.yaml").write_text("a: {{ a }}\n")
+    (folder / "container.form.json").write_text(
+        json.dumps({"fields": {"a": {"default": 3, "type": "number"}}})
+    )
+    (folder / "wrong.yaml").write_text("a: {{ b }}\n")
+    (folder / "wrong.form.json").write_text(json.dumps({"fields": {"a": {}}}))
+    found = templates(tmp_path)
+    assert fill(found["container"], found["container"].defaults) == "a: 3\n"
+    assert "wrong" not in found
+    with pytest.raises(Refusal, match="no field for b"):
+        read_template(folder / "wrong.form.json")
+    for form in ({}, {"fields": []}, {"fields": {"a": {"type": "x"}}}):
+        with pytest.raises(Refusal):
+            template("x", "", form)
+
+
+def test_marks_without_blanks_and_the_words_of_the_originals_forms_work() -> None:
+    fields = {
+        "public_port": {"label": "Port", "type": "number", "default": 17000, "min": 1024, "max": 65535},
+        "size": {
+            "label": "RAM (GiB)",
+            "type": "number",
+            "default": 0.5,
+            "step": 0.5,
+            "category": "resources",
+        },
+        "peer_id": {"label": "Peer"},
+    }
+    text = "ports: [{public: {{public_port}}}]\nram: {{ size }} # in GiB\npeer: {{peer_id}}"
+    one = template("flow", text, {"name": "Flow", "fields": fields})
+    filled = fill(one, one.defaults)
+    assert filled == "ports: [{public: 17000}]\nram: 0.5 # in GiB\n"
+    assert read(one, filled) == one.defaults

@@ -1,0 +1,160 @@
+"""The doors to images: who sees, pulls and deletes them, and what keeps one from being deleted."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import AuditEntry, Identity
+from capabilities.rules.refusal import Refusal
+from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.storage.image.rules import image_of
+from deployments.storage.image.selectors import images_awaited_on, images_used_on
+from dmsweb.accounts.services import user_create
+from node.actors.invocation import invoke
+from node.image.services import Found, images_found, pull_ended
+from node.machine.services.ledger import free_now, ledger
+from node.models import Image, Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.world import GIB
+
+
+@dataclass
+class Place:
+    node: Node
+    admin: Identity
+    alice: Identity
+    bob: Identity
+
+    def ask(self, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
+        path = f"/dms/node/image/{verb}"
+        return invoke(identity=who, path=path, payload=payload, source="rest", node=self.node).wire()
+
+    def names(self, who: Identity) -> list[str]:
+        return [item["Name"] for item in self.ask(who, "list")["Images"]]
+
+    def found(self, **of: Identity | None) -> None:
+        """The worker finds an image for each name; None stands for one that somebody pulled by hand."""
+        images_found(
+            self.node,
+            [
+                Found(
+                    image_id=f"sha256:{number:064x}",
+                    names=(f"{name}:1",),
+                    size_bytes=(number + 1) * GIB,
+                    counted_bytes=(number + 1) * GIB if owner else 0,
+                    busy=False,
+                    containers=() if owner else ("shop",),
+                    used_at=timezone.now(),
+                    brought=owner is not None,
+                    owner_did=owner.did if owner else "",
+                )
+                for number, (name, owner) in enumerate(of.items())
+            ],
+        )
+
+
+@pytest.fixture
+def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    node = world.make_node()  # it holds the key of the site, which people need
+    people = [
+        identity_for_user(user_create(name, admin=admin))
+        for name, admin in (("root", True), ("alice", False), ("bob", False))
+    ]
+    return Place(node, *people)
+
+
+def test_everybody_sees_what_came_for_them_and_an_administrator_all(place: Place) -> None:
+    place.found(web=place.alice, db=place.bob, hand=None)
+    assert place.names(place.alice) == ["web:1"]
+    assert place.names(place.admin) == ["hand:1", "db:1", "web:1"]
+    assert place.ask(place.admin, "list")["CountedBytes"] == 3 * GIB
+    with pytest.raises(Refusal, match="image db:1 not found") as caught:
+        place.ask(place.alice, "delete", Name="db:1")
+    assert caught.value.code == "not_found"
+    assert place.ask(place.alice, "delete", Name="docker.io/library/web:1")["OK"]
+    assert place.names(place.alice) == []
+    told = AuditEntry.objects.filter(path="/dms/node/image/delete", outcome="allowed")
+    assert list(told.values_list("actor", flat=True)) == [place.alice.did]
+
+
+def test_what_others_use_or_brought_is_not_deleted(place: Place) -> None:
+    place.found(web=place.alice, hand=None)
+    execution = {"type": "docker", "image": "web:1"}
+    one = world.allocation("service", executor="docker", execution=execution)
+    deployment = world.submit(place.node, place.bob, world.ensemble({"one": one}))
+    deployment_advance(deployment.pk)
+    (item,) = place.ask(place.alice, "list")["Images"]
+    assert (item["Allocations"], item["Others"]) == ([], 1)
+    with pytest.raises(Refusal, match=r"image web:1 is used by 1 other$"):
+        place.ask(place.alice, "delete", Name="web:1")
+    with pytest.raises(Refusal, match="is used by the container shop"):
+        place.ask(place.admin, "delete", Name="hand:1")
+    Image.objects.update(containers=[])
+    with pytest.raises(Refusal, match="was not pulled by this site"):
+        place.ask(place.admin, "delete", Name="hand:1")
+
+
+def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
+    place.found(web=place.alice)
+    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    waiting = world.submit(place.node, place.alice, world.ensemble({"one": one}))
+    with pytest.raises(Refusal, match=f"is used by {waiting.pk}_here.one"):
+        place.ask(place.alice, "delete", Name="web:1")
+    assert images_awaited_on(place.node) == {"web:1"}
+
+
+def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -> None:
+    place.found(web=place.alice)
+    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    deployment_advance(world.submit(place.node, place.alice, world.ensemble({"one": one})).pk)
+    row = Allocation.objects.get()
+    params = row.spec["execution"]["params"]
+    params["build"] = {"context": "0" * 64}
+    row.save(update_fields=["spec"])
+    built = image_of(
+        Workload.of(params), node=place.node.identity.did, owner=place.alice.did, deployment=row.deployment_id
+    )
+    assert images_used_on(place.node) >= {built} and built.startswith("dms-build.local/web:")
+    assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == []
+    Image.objects.update(names=[built])
+    assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == [row.pk]
+
+
+def test_images_count_as_disk_and_unused_ones_make_room(place: Place) -> None:
+    place.found(web=place.alice, db=place.bob)
+    Image.objects.filter(label="web:1").update(busy=True)
+    view = ledger(place.node)
+    assert (view.images.disk_bytes, view.free.disk_bytes) == (3 * GIB, 47 * GIB)
+    now = free_now(place.node, {})
+    assert now is not None and now[0].free.disk_bytes == 49 * GIB
+
+
+def test_a_list_shows_a_pull_or_its_image_and_never_both(place: Place) -> None:
+    def listed():
+        return [(item["State"], item["Brought"]) for item in place.ask(place.admin, "list")["Images"]]
+
+    place.ask(place.alice, "pull", Name="web:1")
+    place.found(web=None)
+    assert [state for state, _ in listed()] == ["pulling"]
+    place.found(web=place.alice)
+    assert listed() == [("here", True)]
+
+
+def test_a_pull_says_why_it_failed_until_somebody_tries_again(place: Place) -> None:
+    with pytest.raises(Refusal, match="not the name of an image"):
+        place.ask(place.alice, "pull", Name="a b")
+    assert place.ask(place.alice, "pull", Name="postgres:17")["Node"] == place.node.name
+    pull_ended(Image.objects.get(), "the registry does not answer")
+    (item,) = place.ask(place.alice, "list")["Images"]
+    assert (item["State"], item["Progress"]) == ("failed", "the registry does not answer")
+    place.ask(place.alice, "pull", Name="postgres:17")
+    assert place.ask(place.alice, "list")["Images"][0]["State"] == "pulling"

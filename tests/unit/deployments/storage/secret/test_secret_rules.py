@@ -1,0 +1,181 @@
+"""Where an ensemble may name a secret, and how a log hides its value, whatever pieces the log comes in."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from capabilities.key.rules.keys import KeyFault, PrivateKey
+from capabilities.key.rules.sealing import open_sealed, seal_for
+from capabilities.rules.refusal import Refusal
+from deployments.access.logs.text import Piece
+from deployments.placement.bids.rules.request import Requested
+from deployments.spec.ensemble import parse, parse_document
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.secrets import filled, named_in
+from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.translate import translate
+from deployments.storage.secret.rules.masking import Covers, shown, stand_ins
+from deployments.storage.secret.rules.registries import host_in, login_name, registry_of
+from tests.unit.deployments import world
+
+
+def ensemble(executor: str = "docker", **execution: object) -> str:
+    tree = world.ensemble({"one": world.allocation()})
+    tree["allocations"]["one"] |= {"executor": executor}
+    tree["allocations"]["one"]["execution"] = {"type": executor, "cmd": ["true"], **execution}
+    if executor == "docker":
+        tree["allocations"]["one"]["execution"] |= {"image": "alpine"}
+    return json.dumps(tree)
+
+
+def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
+    text = ensemble(
+        environment=["URL=db://me:${secret:PASSWORD}@db/$${x}", "LITERAL=$${secret:PASSWORD}", "A=1"],
+        files=[{"path": "/etc/key", "secret": "lab/vision/KEY"}, {"path": "/a", "content": "a"}],
+        registry_login={"username": "me", "password": "${secret:REGISTRY}"},
+    )
+    found = parse(text).required()
+    workload = found.allocations["one"].workload
+    assert named_in(workload) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
+    assert Requested.of(found).later_features >= {"secrets"}
+    # The stored document, and the one that travels, mean the same.
+    assert parse_document(ensemble_document(found)).required() == found
+    values = {"PASSWORD": b"$${s3}${secret:A}", "lab/vision/KEY": b"\x00\xff", "REGISTRY": b"r"}
+    done = filled(workload, values).document()
+    assert done["environment"] == [
+        "LITERAL=${secret:PASSWORD}",
+        "A=1",
+        "URL=db://me:$${s3}${secret:A}@db/${x}",
+    ]
+    assert done["files"][0] == {"path": "/etc/key", "base64": "AP8=", "mode": "0444"}
+    assert done["registry_login"] == {"username": "me", "password": "r"}
+    assert named_in(Workload.of(done)) == set()
+    with pytest.raises(Refusal, match="no text"):
+        filled(workload, values | {"PASSWORD": b"\x00"})
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "said"),
+    [
+        (ensemble(cmd=["echo", "${secret:A}"]), "execution.cmd[1]", "cannot be part of this text"),
+        (ensemble(environment=["A=${secret:b c}"]), "execution.environment[0]", "no name of a secret"),
+        (ensemble("process", environment=["A=${secret:B}"]), "execution.environment[0]", "executor docker"),
+        (ensemble(files=[{"path": "/a", "secret": "../x"}]), "files[0].secret", "no name of a secret"),
+        (
+            ensemble(files=[{"path": "/a", "secret": "x", "content": "y"}]),
+            "files[0].content",
+            "exclude each other",
+        ),
+    ],
+)
+def test_a_secret_in_a_wrong_place_is_an_error_there(text: str, path: str, said: str) -> None:
+    (error,) = parse(text).errors
+    assert error.path.endswith(path)
+    assert said in error.message
+
+
+def test_compose_files_name_secrets_of_the_site() -> None:
+    done = translate(
+        "services: {web: {image: nginx, environment: {KEY: '${secret:API}', NOT: '$${secret:API}'}, "
+        "secrets: [db, {source: other, target: /etc/other}]}}\n"
+        "secrets: {db: {external: true}, other: {external: true, name: lab/vision/OTHER}}"
+    )
+    assert (done.errors, done.not_carried) == ((), ())
+    assert done.ensemble is not None
+    params = done.ensemble.allocations["web"].workload.document()
+    assert params["environment"] == ["NOT=${secret:API}"]
+    assert params["secret_environment"] == ["KEY=${secret:API}"]
+    assert params["files"] == [
+        {"path": "/run/secrets/db", "secret": "db"},
+        {"path": "/etc/other", "secret": "lab/vision/OTHER"},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("image", "host", "name"),
+    [
+        ("nginx", "docker.io", "login.docker.io"),
+        ("lab/tool:1", "docker.io", "login.docker.io"),
+        ("ghcr.io/lab/tool", "ghcr.io", "login.ghcr.io"),
+        ("10.0.0.5:5000/tool@sha256:00", "10.0.0.5:5000", "login.10.0.0.5_5000"),
+        ("localhost/tool", "localhost", "login.localhost"),
+    ],
+)
+def test_an_image_names_the_registry_of_its_login(image: str, host: str, name: str) -> None:
+    assert (registry_of(image), login_name(host), host_in(name)) == (host, name, host)
+
+
+def test_a_first_word_with_a_capital_is_a_registry_as_it_is_for_the_engine() -> None:
+    assert registry_of("Printer/tool") == "Printer"
+    assert host_in("API_KEY") == ""
+
+
+SEED = b"0123456789abcdef"
+KEY = b"-----BEGIN KEY-----\n" + b"x1y2" * 50 + b"\nshort\n-----END KEY-----\n"
+VALUES = (b"hunter2-hunter2", b"hunter2-", KEY)
+COVERS = Covers(tuple(pair for value in VALUES for pair in stand_ins(value, SEED)))
+
+
+def joined(batches: object) -> bytes:
+    return b"".join(piece[2] for batch in batches for piece in batch)  # type: ignore[attr-defined]
+
+
+@given(
+    st.lists(st.integers(0, 600), max_size=12), st.lists(st.sampled_from([*VALUES, b"hunter", b"\n", b"***"]))
+)
+def test_a_log_hides_values_wherever_it_is_cut(cuts: list[int], words: list[bytes]) -> None:
+    text = b" ".join(words)
+    ends = sorted({min(cut, len(text)) for cut in cuts} | {0, len(text)})
+    pieces: list[Piece] = [
+        (number + 1, 1, text[start:end])
+        for number, (start, end) in enumerate(zip(ends, ends[1:], strict=False))
+    ]
+    stored = [piece for batch in COVERS.hide([[piece] for piece in pieces]) for piece in batch]
+    hidden = joined([stored])
+    assert not any(line in hidden for value in VALUES for line in value.split(b"\n") if len(line) >= 8)
+    assert len(hidden) == len(text)
+    # Each byte keeps its time, because a reader's position is a time and a number of bytes.
+    assert [(at, len(data)) for at, _, data in _merged(stored)] == [
+        (at, len(data)) for at, _, data in pieces if data
+    ]
+    again = [[piece] for piece in stored]
+    assert joined(shown(again, lambda: COVERS, exact=True)) == text
+    told = joined(shown(again, lambda: COVERS))
+    assert not any(new in told for _, new in COVERS.pairs)
+    assert COVERS.masked(text.decode()) == told.decode()
+
+
+def _merged(pieces: list[Piece]) -> list[Piece]:
+    found: list[Piece] = []
+    for at, number, data in pieces:
+        if found and found[-1][0] == at:
+            data = found.pop()[2] + data
+        found.append((at, number, data))
+    return found
+
+
+def test_a_line_that_no_secret_can_continue_does_not_wait() -> None:
+    first, rest = COVERS.hide([[(1, 1, b"password: "), (2, 2, b"a hunter")]])
+    assert first == [(1, 1, b"password: "), (2, 2, b"a ")]
+    assert rest == [(2, 2, b"hunter")]  # with the end of the log
+
+
+def test_covers_that_come_later_or_go_change_nothing_else() -> None:
+    (_, stand_in), *_ = COVERS.pairs
+    seen = iter([Covers(), COVERS, Covers()])
+    log: list[list[Piece]] = [[(1, 1, b"a * b\n")], [(2, 1, stand_in + b"\n")], [(3, 1, b"***\n")]]
+    assert joined(shown(log, lambda: next(seen))) == b"a * b\n***\n***\n"
+
+
+def test_only_the_holder_of_the_key_opens_what_was_sealed() -> None:
+    reader, other = PrivateKey.generate(), PrivateKey.generate()
+    sealed = seal_for(reader.public, b"value")
+    assert b"value" not in sealed
+    assert open_sealed(reader, sealed) == b"value"
+    for key, data in ((other, sealed), (reader, sealed[:-1]), (reader, b"")):
+        with pytest.raises(KeyFault):
+            open_sealed(key, data)

@@ -1,0 +1,211 @@
+"""Secrets of people and teams: who may set, see and use them, and that nothing answers with a value."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from capabilities.models import AuditEntry, Identity
+from capabilities.people.services import organisation_member, organisation_new, team_member, team_new
+from capabilities.rules.refusal import Refusal
+from capabilities.services import identity_for_user
+from deployments.models import Array, Deployment, Secret
+from deployments.rules import states
+from deployments.storage.secret.rules.registries import login_name, registry_of
+from deployments.storage.secret.services import covers_of, secrets_given, values_before, values_of
+from dmsweb.accounts.roles import role_get
+from dmsweb.accounts.services import user_create
+from node.actors.invocation import invoke
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.support.rows import instance_row
+from tests.unit.deployments import world
+
+VALUE = "s3cr3t-value-of-the-test"
+
+
+@dataclass
+class Place:
+    node: Node
+    admin: Identity
+    alice: Identity
+    bob: Identity
+
+    def ask(self, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
+        path = f"/dms/node/deployment/{verb}"
+        return invoke(identity=who, path=path, payload=payload, source="rest", node=self.node).wire()
+
+    def set(self, who: Identity, name: str, value: str = VALUE, **more: Any) -> dict[str, Any]:
+        return self.ask(who, "secret/set", Name=name, Secret=value, **more)
+
+    def deploy(self, who: Identity, *names: str) -> Deployment:
+        answer = self.ask(who, "new", Ensemble=using(*names))
+        return Deployment.objects.get(pk=answer["EnsembleID"])
+
+
+def using(*names: str) -> str:
+    variables = [f"V{number}=${{secret:{name}}}" for number, name in enumerate(names)]
+    execution = {"type": "docker", "image": "alpine", "environment": variables}
+    return json.dumps(world.ensemble({"one": world.allocation(executor="docker", execution=execution)}))
+
+
+@pytest.fixture
+def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    node = world.make_node()
+    people = [
+        identity_for_user(user_create(name, admin=admin))
+        for name, admin in (("root", True), ("alice", False), ("bob", False))
+    ]
+    return Place(node, *people)
+
+
+def team(place: Place, bob: str) -> None:
+    """alice leads lab/vision; bob is in it with a role."""
+    organisation_new(place.alice, "lab")
+    organisation_member(place.alice, "lab", place.bob, "member")
+    team_new(place.alice, "lab/vision")
+    for who, role in ((place.alice, "deployer"), (place.bob, bob)):
+        team_member(place.alice, "lab/vision", who, role_get(role))
+
+
+def test_a_value_is_used_and_never_answered(place: Place) -> None:
+    first = place.set(place.alice, "KEY")
+    assert (first["Name"], first["New"], first["UsedBy"]) == ("KEY", True, [])
+    deployment = place.deploy(place.alice, "KEY")
+    again = place.set(place.alice, "KEY", VALUE + "2")
+    assert (again["New"], [one["ID"] for one in again["UsedBy"]]) == (False, [deployment.pk])
+    listed = place.ask(place.alice, "secret/list")
+    assert [(one["Name"], one["OwnerName"]) for one in listed["Secrets"]] == [("KEY", "alice")]
+    assert place.ask(place.bob, "secret/list")["Total"] == 0
+    with pytest.raises(Refusal, match="KEY is used by") as caught:
+        place.ask(place.alice, "secret/delete", Name="KEY")
+    assert "--force" in caught.value.hint
+    assert place.ask(place.alice, "secret/delete", Name="KEY", Force=True)["UsedBy"]
+    said = json.dumps([first, again, listed, place.ask(place.alice, "info", ID=deployment.pk)], default=str)
+    audited = json.dumps(list(AuditEntry.objects.values("request", "changes", "reason")), default=str)
+    assert "secret/set" in str(list(AuditEntry.objects.values_list("path", flat=True)))
+    assert VALUE not in said + audited + repr(values_of)
+    assert "KEY" in audited
+
+
+def test_a_missing_secret_is_refused_with_the_nearest_name_and_the_command(place: Place) -> None:
+    place.set(place.alice, "API_KEY")
+    for verb in ("new", "plan"):
+        with pytest.raises(Refusal) as caught:
+            place.ask(place.alice, verb, Ensemble=using("API_KEI"))
+        assert caught.value.code == "secrets_missing"
+        assert caught.value.reasons[0].path == "allocations.one"
+        assert "did you mean API_KEY?" in caught.value.hint.replace("`", "")
+        assert "secret set API_KEI" in caught.value.hint
+    assert not Deployment.objects.exists()
+    place.ask(place.alice, "secret/set", Name="BINARY", SecretBase64="AP8=")
+    with pytest.raises(Refusal, match="BINARY is no text"):
+        place.deploy(place.alice, "BINARY")
+
+
+@pytest.mark.parametrize(
+    ("payload", "said"),
+    [
+        ({"Name": "a b", "Secret": "x"}, "no name of a secret"),
+        ({"Name": "A"}, "the value is empty"),
+        ({"Name": "A", "Secret": "x" * 70_000}, "at most 65536 bytes"),
+        ({"Name": "A", "SecretBase64": "?"}, "not base64"),
+        ({"Name": "A", "Secret": "x", "Team": "no/team"}, "team"),
+    ],
+)
+def test_bad_secrets_are_refused(place: Place, payload: dict[str, Any], said: str) -> None:
+    with pytest.raises(Refusal, match=said):
+        place.ask(place.alice, "secret/set", **payload)
+    assert not Secret.objects.exists()
+
+
+def test_a_team_uses_what_a_member_sets_and_an_own_secret_comes_first(place: Place) -> None:
+    team(place, "deployer")
+    assert place.set(place.alice, "KEY", "of the team", Team="lab/vision")["Name"] == "lab/vision/KEY"
+    place.deploy(place.bob, "KEY", "lab/vision/KEY")
+    assert values_of(place.bob, ["KEY"])["KEY"].data == b"of the team"
+    place.set(place.bob, "KEY", "of bob")
+    found = values_of(place.bob, ["KEY", "lab/vision/KEY"])
+    assert (found["KEY"].data, found["lab/vision/KEY"].data) == (b"of bob", b"of the team")
+    (item,) = place.ask(place.alice, "secret/list")["Secrets"]
+    # The deployment is bob's own: alice learns nothing about it.
+    assert (item["Team"], item["UsedBy"]) == ("lab/vision", [])
+    with pytest.raises(Refusal, match="used by 1 of other people"):
+        place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")
+
+
+def test_who_may_not_deploy_for_a_team_does_not_get_its_secrets(place: Place) -> None:
+    team(place, "viewer")
+    place.set(place.alice, "KEY", Team="lab/vision")
+    for name in ("KEY", "lab/vision/KEY"):
+        with pytest.raises(Refusal, match="there is no secret"):
+            place.deploy(place.bob, name)
+    with pytest.raises(Refusal, match="may not invoke"):
+        place.set(place.bob, "KEY", Team="lab/vision")
+
+
+def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
+    place.set(place.alice, "KEY", "first-value")
+    deployment = place.deploy(place.alice, "KEY")
+    spec = deployment.ensemble["V1"]["allocations"]["one"]
+    row = instance_row(deployment, place.node, "here.one", spec=spec)
+    assert covers_of(row).pairs == ()
+    secrets_given(row, values_of(place.alice, ["KEY"]))
+    place.set(place.alice, "KEY", "second-value")
+    secrets_given(row, values_of(place.alice, ["KEY"]))
+    assert covers_of(row).masked("first-value second-value") == "*** ***"
+    before = values_before(row, {"KEY"})
+    assert before is not None and before["KEY"].data == b"second-value"
+    assert values_before(row, {"KEY", "OTHER"}) is None
+    assert deployment.status in states.UNFINISHED
+
+
+def used_by(place: Place, who: Identity) -> dict[str, list[tuple[str, str]]]:
+    listed = place.ask(who, "secret/list")["Secrets"]
+    return {item["Name"]: [(one["Kind"], one["Name"]) for one in item["UsedBy"]] for item in listed}
+
+
+def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: Place, client: Any) -> None:
+    place.set(place.alice, "KEY")
+    schedule = place.ask(place.alice, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="nightly")
+    array = place.ask(place.alice, "array/new", Ensemble=using("KEY"), Indices="0-1", Name="sweep")
+    assert not Deployment.objects.exists()
+    assert used_by(place, place.alice) == {"KEY": [("schedule", "nightly"), ("array", "sweep")]}
+    assert place.set(place.alice, "KEY", Restart=True)["Restarted"] == []
+    with pytest.raises(Refusal, match=r"KEY is used by the schedule nightly .* the array sweep"):
+        place.ask(place.alice, "secret/delete", Name="KEY")
+    client.force_login(place.alice.user)
+    page = client.get("/secrets/").content.decode()
+    assert f'the schedule <a href="/schedules/{schedule["Schedule"]["ID"]}/">' in page
+    assert f'the array <a href="/deployments/arrays/{array["Array"]["ID"]}/">' in page
+    assert "It is used by the schedule nightly, the array sweep." in page
+    Array.objects.update(state=states.ArrayState.CANCELLED)
+    place.ask(place.alice, "schedule/delete", ID="nightly")
+    assert place.ask(place.alice, "secret/delete", Name="KEY")["UsedBy"] == []
+
+
+def test_a_scheduled_command_uses_the_secrets_of_its_service_its_own_and_the_login(place: Place) -> None:
+    login = login_name(registry_of("alpine"))
+    for name in ("KEY", "OWN", "OTHER"):
+        place.set(place.alice, name)
+    deployment = place.deploy(place.alice, "KEY")
+    command = {"ID": deployment.pk, "Service": "one", "Environment": ["A=${secret:OWN}"]}
+    place.ask(place.alice, "schedule/set", OneOff=command, When="@daily", Name="dump")
+    Deployment.objects.update(status="Completed")
+    dump = [("schedule", "dump")]
+    assert used_by(place, place.alice) == {"KEY": dump, "OWN": dump, "OTHER": []}
+    place.set(place.alice, login, "alice:password")
+    assert used_by(place, place.alice)[login] == dump
+
+
+def test_the_private_schedule_of_another_member_keeps_a_secret_and_is_not_named(place: Place) -> None:
+    team(place, "deployer")
+    place.set(place.alice, "KEY", Team="lab/vision")
+    place.ask(place.bob, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="private")
+    assert used_by(place, place.alice) == {"KEY": []}
+    with pytest.raises(Refusal, match="used by 1 of other people"):
+        place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")

@@ -1,0 +1,287 @@
+"""Copies on one real disk, from the behavior to the volume: what refuses them, what waits, and what is left."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.key.rules.did import did_of
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.models import AuditEntry, Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import grant, identity_for_peer, identity_for_user
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Transfer
+from deployments.outside import Command, Unopened
+from deployments.placement.quota.services import quota_set
+from deployments.rules.states import TransferState
+from deployments.storage.transfer import progress
+from deployments.storage.transfer.incoming import incoming_forget
+from deployments.storage.transfer.services import source_delete, transfer_open
+from deployments.storage.volume.remote import messages
+from dmsweb.accounts.services import user_create
+from node.actors.invocation import invoke
+from node.models import Node, Peer, Volume
+from node.outside import OUTSIDE
+from node.volume.services import volume_measured, volume_mounted, volumes_bytes
+from tests.support.trees import MIB, described, filled
+from tests.unit.deployments import world
+from workers.files.removal import remove_folder
+from workers.runner.terminals import AllocationTerminals
+from workers.transfer.services import known_folder, known_forget, transfer_work
+from workers.volume.folders import named_folder, owner_folder, seed_of
+from workers.volume.services import Sizes, copy_awaited, volume_remove
+
+KEY = "0" * 32
+
+
+@dataclass
+class Place:
+    node: Node
+    alice: Identity
+    bob: Identity
+
+    def ask(self, verb: str, who: Identity | None = None, **payload: Any) -> dict[str, Any]:
+        path, source = (verb, "peer") if verb.startswith("/") else (f"/dms/node/volume/{verb}", "rest")
+        return invoke(
+            identity=who or self.alice, path=path, payload=payload, source=source, node=self.node
+        ).wire()
+
+    def folder(self, name: str) -> Path:
+        return owner_folder(settings.DMS_HOME.root, self.alice.did) / name
+
+    def volume(self, name: str, text: str = "notes") -> Volume:
+        folder = named_folder(settings.DMS_HOME.root, self.alice.did, name)
+        (folder / "notes").write_text(text)
+        row = volume_mounted(
+            self.node, owner=self.alice, folder=folder.parent.name, name=name, now=timezone.now()
+        )
+        return volume_measured(row.pk, MIB, timezone.now()) or row
+
+    def mounting(self, name: str) -> Allocation:
+        service = world.allocation(
+            "service", volumes=[{"type": "local", "src": name, "mount_destination": "/d"}]
+        )
+        deployment = world.submit(self.node, self.alice, world.ensemble({"db": service}), name=f"uses-{name}")
+        deployment_advance(deployment.pk)
+        return deployment.allocations.get()
+
+    def worked(self, key: int) -> Transfer:
+        """Do what the workers do, until they would wait."""
+        for _ in range(2):
+            progress.transfers_due(timezone.now())
+            transfer_work(key)
+        Sizes().turn(self.node)
+        for row in Volume.objects.filter(delete_wanted=True):
+            volume_remove(row)
+        return Transfer.objects.get(pk=key)
+
+    def names(self) -> list[str]:
+        names = sorted(one.name for one in self.folder("").iterdir() if one.name != ".files")
+        assert names == list(Volume.objects.exclude(name=".files").values_list("name", flat=True))
+        return names
+
+
+@pytest.fixture
+def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
+    node = world.make_node()
+    yield Place(node, *(identity_for_user(user_create(name)) for name in ("alice", "bob")))
+    remove_folder(volumes)
+
+
+def refused(code: str, place: Place, verb: str, who: Identity | None = None, **payload: Any) -> str:
+    with pytest.raises(Refusal) as raised:
+        place.ask(verb, who, **payload)
+    assert raised.value.code == code, raised.value.told
+    return raised.value.told
+
+
+def test_a_copy_under_another_name_is_equal_and_has_the_record_of_its_first_files(place: Place) -> None:
+    place.volume("data")
+    filled(place.folder("data"))
+    seed_of(place.folder("data")).parent.mkdir(parents=True)
+    seed_of(place.folder("data")).write_text("began so")
+    transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
+    assert (transfer.state, transfer.reason, place.names()) == (TransferState.DONE, "", ["backup", "data"])
+    assert described(place.folder("backup")) == described(place.folder("data"))
+    assert seed_of(place.folder("backup")).read_text() == "began so"
+    assert 3 * MIB < transfer.sent_bytes < transfer.total_bytes and 0 < transfer.final_bytes < MIB / 20
+    assert AuditEntry.objects.filter(path="/dms/node/volume/copy", outcome="allowed").count() == 1
+    known_forget()
+    assert not list(known_folder().iterdir())
+    source_delete(transfer)
+    assert place.worked(transfer.pk).source is None and place.names() == ["backup"]
+
+
+def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Place) -> None:
+    place.volume("data")
+    world.started(writer := place.mounting("data"))
+    transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
+    assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
+    assert volumes_bytes(place.node) > Volume.objects.get(name="data").used_bytes
+    assert copy_awaited(reader := place.mounting("backup")) == "the volume backup is copied"
+    with pytest.raises(Unopened, match="not whole yet"):
+        AllocationTerminals().open_volume(transfer.copy_id, Command(files="look", argv=("/", "0", "1")))
+    refused("not_copied", place, "copy", Name="backup", As="third")
+    for name in ("data", "backup"):
+        assert f"volume cancel {transfer.pk}" in refused("volume_copied", place, "delete", Name=name)
+    (place.folder("data") / "notes").write_text("the last words")
+    world.ended(writer, "exited")
+    assert place.worked(transfer.pk).state == TransferState.DONE
+    assert (place.folder("backup") / "notes").read_text() == "the last words" and not copy_awaited(reader)
+
+
+@pytest.mark.parametrize("cancelled", [True, False])
+def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: Place, cancelled: bool) -> None:
+    place.volume("data", "new")
+    former = place.volume("backup", "old")
+    for name in ("data", "backup"):
+        (place.folder(name) / "large").write_bytes(b"1" * MIB)
+    assert "--replace" in refused("volume_exists", place, "copy", Name="data", As="backup")
+    world.started(writer := place.mounting("data"))
+    transfer = place.worked(place.ask("copy", Name="data", As="backup", Replace=True)["ID"])
+    assert (transfer.sent_bytes, (place.folder("backup") / "notes").read_text()) == (3, "old")
+    assert not copy_awaited(place.mounting("backup"))
+    if cancelled:
+        assert place.ask("copy/cancel", ID=transfer.pk)["State"] == "cancelled"
+    world.ended(writer, "exited")
+    assert place.worked(transfer.pk).copy == (None if cancelled else former)
+    assert (place.folder("backup") / "notes").read_text() == ("old" if cancelled else "new")
+    assert place.names() == ["backup", "data"]
+
+
+def test_a_finished_copy_is_not_removed_before_it_has_taken_its_place(place: Place) -> None:
+    place.volume("data", "new")
+    place.volume("backup", "old")
+    key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
+    for _ in range(2):
+        transfer_work(key)
+    volume_remove(Volume.objects.get(delete_wanted=True))
+    assert place.worked(key).state == TransferState.DONE
+    assert (place.folder("backup") / "notes").read_text() == "new"
+
+
+def test_a_copy_does_not_replace_what_has_begun_to_run_meanwhile(place: Place) -> None:
+    place.volume("data", "new")
+    place.volume("backup", "old")
+    key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
+    transfer_work(key)
+    world.started(user := place.mounting("backup"))
+    assert "is mounted" in place.worked(key).reason
+    assert (place.folder("backup") / "notes").read_text() == "old"
+    world.ended(user, "exited")
+    assert place.worked(key).state == TransferState.DONE
+
+
+def test_what_cannot_work_is_refused_at_once(place: Place) -> None:
+    data = place.volume("data")
+    refused("same_place", place, "copy", Name="data")
+    refused("not_found", place, "copy", place.bob, Name="data", As="mine")
+    assert "peers list" in refused("not_found", place, "copy", Name="data", To="nowhere")
+    small = world.make_node(disk_bytes=MIB // 2)
+    assert "offers no more than" in refused("no_room", place, "copy", Name="data", To=small.name)
+    Node.objects.filter(pk=small.pk).update(draining_at=timezone.now())
+    refused("not_taken", place, "copy", Name="data", To=small.name)
+    Node.objects.filter(pk=small.pk).update(site=(site := world.make_owner("site").did))
+    peer = Peer.objects.create(did=site, version="0.2.0")
+    refused("older_release", place, "copy", Name="data", To=small.name)
+    Peer.objects.filter(pk=peer.pk).update(version="0.3.0")
+    refused("no_https", place, "copy", Name="data", To=small.name)
+    quota_set(place.alice, {"disk_bytes": MIB + 1})
+    assert "quota" in refused("no_room", place, "copy", Name="data", As="backup")
+    quota_set(place.alice, {"disk_bytes": None})
+    key = transfer_open(data, place.node, name="backup").pk
+    refused("volume_copied", place, "copy", Name="data", As="backup")
+    refused("not_found", place, "copy/cancel", place.bob, ID=key)
+    assert [place.ask("copy/list", who)["Total"] for who in (place.alice, place.bob)] == [1, 0]
+
+
+def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: Place) -> None:
+    place.volume("data")
+    quota_set(place.alice, {"disk_bytes": 3 * MIB})
+    key = place.ask("copy", Name="data", As="backup")["ID"]
+    (place.folder("data") / "grown").write_bytes(b"1" * 5 * MIB)
+    transfer = place.worked(key)
+    assert transfer.state == TransferState.FAILED and "quota" in transfer.reason
+    assert place.names() == ["data"]
+
+
+def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes_no_progress(
+    place: Place,
+) -> None:
+    away = world.make_node()
+    Node.objects.filter(pk=away.pk).update(lost_at=(long_ago := timezone.now() - timedelta(days=2)))
+    opened = transfer_open(place.volume("data"), away)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DMS_NODE_ID", str(place.node.pk))
+        transfer = place.worked(opened.pk)
+        assert (transfer.state, transfer.changed_at) == (TransferState.COPYING, opened.changed_at)
+        assert transfer.reason and transfer.due_at > opened.due_at
+        Transfer.objects.update(changed_at=long_ago)
+        transfer_work(opened.pk)
+    assert Transfer.objects.get().state == TransferState.FAILED
+
+
+@pytest.fixture
+def site(place: Place) -> Identity:
+    site = identity_for_peer(did_of(PrivateKey.generate().public))
+    grant(place.node.identity, site.did, ["/dms/deployment"], timedelta(days=1))
+    return site
+
+
+def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_changes_nothing(
+    place: Place, site: Identity
+) -> None:
+    asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
+    assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": False}
+    assert place.ask(messages.LIST, site)["Volumes"] == []
+    refused("not_found", place, messages.KEEP, site, **asked | {"Key": "1" * 32})
+    for _ in range(2):
+        place.ask(messages.KEEP, site, **asked)
+        assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": True}
+    assert [one["Name"] for one in place.ask(messages.LIST, site)["Volumes"]] == ["data"]
+    with pytest.raises(Unopened, match="receives no copy"):
+        AllocationTerminals().open_volume(Volume.objects.get().pk, Command(files="receive", argv=("/",)))
+    refused("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
+
+
+def test_an_operator_copies_the_volume_of_another_person_but_replaces_none(place: Place) -> None:
+    place.volume("data")
+    operator = identity_for_user(user_create("opa", role="operator"))
+    refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
+    assert place.ask("copy", operator, Name="data", As="spare")["Name"] == "spare"
+
+
+def test_a_site_reaches_no_volume_of_another_owner(place: Place, site: Identity) -> None:
+    place.volume("data")
+    named = {"Peer": place.node.peer_id, "Name": "data"}
+    for act in ("send", "receive"):
+        refused("not_found", place, messages.FILES, site, **named, Files=act, Command=["/"])
+    for path in (messages.RECEIVE, messages.KEEP):
+        place.ask(path, site, **named, Key=KEY, Replace=True)
+    Sizes().turn(place.node)
+    assert (place.folder("data") / "notes").read_text() == "notes"
+
+
+def test_a_provider_keeps_to_its_limits_and_deletes_a_copy_for_which_nobody_returns(
+    place: Place, site: Identity
+) -> None:
+    asked = {"Peer": place.node.peer_id, "Name": "data", "Key": KEY}
+    Node.objects.update(preferences={"owners": {"deny": [site.did]}})
+    refused("not_taken", place, messages.RECEIVE, site, **asked)
+    Node.objects.update(preferences={"owner_share": 10})
+    assert "10 %" in refused("no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * world.GIB)
+    place.ask(messages.RECEIVE, site, **asked)
+    assert incoming_forget(timezone.now()) == 0
+    assert incoming_forget(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1
+    assert Volume.objects.get().delete_wanted

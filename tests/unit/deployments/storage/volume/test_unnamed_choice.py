@@ -1,0 +1,93 @@
+"""Which unnamed volume a deployment gets after an earlier one of the same name, and what its owner is told."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Deployment
+from deployments.removal import deployments_delete, deployments_forget
+from deployments.rules import states
+from deployments.storage.volume.selectors import mounts_of
+from deployments.storage.volume.unnamed import going_with, note_unused, unnamed_take
+from node.models import Node, Onboarding, Volume
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+ANN, BEN = "a" * 16, "b" * 16
+
+
+@pytest.mark.parametrize(("people", "same"), [((ANN, ANN), True), ((ANN, BEN), False), (("", ""), False)])
+def test_a_job_inherits_only_from_one_of_the_same_known_person(people: tuple[str, str], same: bool) -> None:
+    node, orchestrator = world.make_node(), world.make_owner()
+    names = set()
+    for person in people:
+        job = world.submit(node, orchestrator, world.ensemble({"db": world.allocation()}), name="shop")
+        deployment_advance(job.pk)
+        rows = Deployment.objects.filter(pk=job.pk)
+        rows.update(site=orchestrator.did, person=person)
+        names.add(unnamed_take(rows.get().allocations.get(), ["/db"], lambda name: "folder")["/db"])
+        rows.update(status=states.COMPLETED)
+    assert len(names) == (1 if same else 2)
+
+
+def version(node: Node, owner: Identity, path: str = "/db", service: str = "db", **more: Any) -> Deployment:
+    """Return a deployment called shop whose service has started with an unnamed volume at `path`."""
+    made = world.submit(node, owner, world.ensemble({service: world.allocation(**more)}), name="shop")
+    deployment_advance(made.pk)
+    allocation = made.allocations.get()
+    unnamed_take(allocation, [path] if path else [], lambda name: f"folder{owner.pk}")
+    note_unused(allocation)
+    return made
+
+
+def end(*deployments: Deployment) -> None:
+    Allocation.objects.filter(deployment__in=deployments).update(status="terminated")
+    Deployment.objects.filter(pk__in=[one.pk for one in deployments]).update(
+        status=states.COMPLETED, completed_at=timezone.now()
+    )
+
+
+@pytest.mark.parametrize(
+    ("path", "service", "told"), [("/db", "db", 0), ("/db/18", "db", 1), ("", "db", 1), ("/db", "sql", 1)]
+)
+def test_a_new_version_says_which_volume_it_leaves_unused(path: str, service: str, told: int) -> None:
+    node, owner = world.make_node(), world.make_owner()
+    end(version(node, owner))
+    old = Volume.objects.get()
+    events = version(node, owner, path, service).events
+    assert (
+        events.filter(text__contains=f"does not mount the volume {old.name}, which was /db of db").count()
+        == told
+    )
+
+
+def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None:
+    node, ann, ben = world.make_node(), world.make_owner("ann"), world.make_owner("ben")
+    end(first := version(node, ann))
+    end(second := version(node, ann), version(node, ben))
+    assert going_with(Deployment.objects.filter(pk=second.pk)) == []
+    assert going_with(Deployment.objects.filter(owner=ann)) == [Volume.objects.get(owner=ann).name]
+    deployments_delete([first.pk, second.pk], actor="")
+    assert [row.owner for row in Volume.objects.filter(delete_wanted=False)] == [ben]
+
+
+def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -> None:
+    node, owner = world.make_node(), world.make_owner()
+    end(version(node, owner))
+    world.submit(node, owner, world.ensemble({"db": world.allocation()}), name="shop")
+    assert deployments_forget(timezone.now() + timedelta(days=91)) == 1
+    assert not Volume.objects.get().delete_wanted
+
+
+def test_a_mount_without_reserved_disk_has_the_nodes_offer_as_its_limit() -> None:
+    node = world.make_node()
+    resources = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": 0, "limit": "offer"}}
+    made = version(node, world.make_owner(), resources=resources)
+    (mount,) = mounts_of(Volume.objects.get(), [made.allocations.get().pk])
+    assert mount.limit_bytes == Onboarding.objects.get().disk_bytes

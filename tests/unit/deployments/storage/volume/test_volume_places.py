@@ -1,0 +1,247 @@
+"""A service comes back to the node that has its volume, and never begins empty elsewhere."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.models import Deployment
+from deployments.placement.plan.services import plan
+from deployments.rules import states
+from deployments.rules.reasons import VOLUME_HERE
+from deployments.services.stop import stop_ask
+from deployments.storage.volume.removal import volume_delete
+from deployments.storage.volume.told import volumes_told
+from node.models import Node, Volume
+from node.volume.services import volume_mounted, volumes_found
+from tests.support.runner import allocation_start
+from tests.unit.deployments import world
+from workers.volume.folders import named_folder
+from workers.volume.services import volume_awaited
+
+pytestmark = pytest.mark.django_db
+VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
+
+
+@pytest.fixture
+def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
+    """The host, and two further nodes of the site that are ready."""
+    host, *further = world.make_node(), world.make_node(), world.make_node()
+    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
+    for node in further:
+        node_beat(node, timezone.now(), starting=True)
+    return host, *further
+
+
+def database(**node: Any) -> dict[str, Any]:
+    return world.ensemble(
+        {"db": world.allocation("service", volumes=[VOLUME])}, nodes={"here": {"allocations": ["db"]} | node}
+    )
+
+
+def data_at(node: Node, owner: Identity) -> None:
+    volume_mounted(node, owner=owner, folder=owner.did, name="data", now=timezone.now())
+
+
+def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) -> Deployment:
+    deployment = world.submit(host, owner, tree, **asked)
+    deployment_advance(deployment.pk)
+    deployment.refresh_from_db()
+    return deployment
+
+
+@pytest.mark.parametrize("number", [0, 1, 2])
+def test_it_runs_where_its_volume_is(three: tuple[Node, Node, Node], number: int) -> None:
+    owner = world.make_owner()
+    data_at(three[number], owner)
+    data_at(three[number - 1], world.make_owner("bob"))
+    assert plan(owner=owner, node=three[0], ensemble=database()).placements[0]["peer"] == three[number].name
+    assert deployed(three[0], owner, database()).allocations.get().node == three[number]
+
+
+def test_without_room_there_it_says_where_the_volume_is(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    three[2].onboarding.delete()
+    refused = deployed(three[0], owner, database())
+    told = {reason["peer"]: reason["message"] for reason in refused.reasons}
+    assert told[three[1].name] == f"its volumes are on the node {three[2].name}"
+    stop_ask(refused, "given up")
+    assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
+
+
+def lose(node: Node) -> None:
+    late = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s + 1)
+    Node.objects.filter(pk=node.pk).update(last_seen_at=late, lost_at=late)
+
+
+def drain(node: Node) -> None:
+    Node.objects.filter(pk=node.pk).update(draining_at=timezone.now())
+
+
+def notices(deployment: Deployment) -> list[str]:
+    return list(deployment.events.filter(kind="notice").values_list("text", flat=True))
+
+
+@pytest.mark.parametrize("away", [lose, drain])
+def test_without_the_node_of_its_volume_it_is_refused_or_waits(
+    three: tuple[Node, Node, Node], away: Callable[[Node], None]
+) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    away(three[2])
+    refused = deployed(three[0], owner, database())
+    assert refused.status == states.FAILED
+    assert f"wait for {three[2].name} (--queue)" in refused.reason and "`peer`" in refused.reason
+    waiting = deployed(three[0], owner, database(), queue=True)
+    assert waiting.queued_at is not None and not waiting.allocations.exists()
+    Node.objects.filter(pk=three[2].pk).update(last_seen_at=timezone.now(), lost_at=None, draining_at=None)
+    deployment_advance(waiting.pk, has_room=True)
+    assert waiting.allocations.get().node == three[2]
+
+
+def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    drain(three[0])
+    reasons = plan(owner=owner, node=three[0], ensemble=database()).reasons
+    assert VOLUME_HERE in {one["check"] for one in reasons if one["peer"] == three[0].name}
+
+
+def test_the_queue_keeps_room_for_it_on_the_node_of_its_volume_alone(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+
+    def small(node: Node) -> Deployment:
+        tree = world.ensemble({"one": world.allocation("service")})
+        tree["nodes"]["here"]["peer"] = node.peer_id
+        return deployed(three[0], owner, tree)
+
+    small(three[0])
+    large = database()
+    large["allocations"]["db"]["resources"]["cpu"]["cores"] = 2
+    assert deployed(three[0], owner, large, queue=True).queued_at is not None
+    Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(days=1))
+    assert [small(node).allocations.exists() for node in three] == [False, True, True]
+
+
+def test_a_start_after_the_deletion_of_its_volume_says_that_it_is_new(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    deployment = deployed(three[0], owner, database())
+    world.ended(deployment.allocations.get(), "start_failed")
+    deployment_advance(deployment.pk)
+    volume_delete(Volume.objects.get())
+    deployment_start(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
+    assert notices(deployment) == ["volume data exists already", "volume data is new"]
+
+
+def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    assert [told.exists for told in volumes_told(owner, world.parse_or_refuse(database())[0])] == [True]
+    assert notices(deployed(three[0], owner, database(peer=three[1].peer_id))) == [
+        f"volume data is new on the node that `peer` names; the one on {three[2].name} stays there",
+        f"the volume data stays behind on {three[2].name}; on {three[1].name}, here begins with an empty one",
+    ]
+
+
+def test_redeploy_moves_and_says_what_stayed_behind(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
+    world.started(deployment.allocations.get())
+    deployment_advance(deployment.pk)
+    lose(three[2])
+    deployment_advance(deployment.pk)
+    assert deployment.allocations.get().node in three[:2]
+    assert notices(deployment)[-1].startswith(f"the volume data stays behind on {three[2].name}")
+
+
+def test_volumes_on_two_nodes_leave_the_choice_to_their_owner(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[1], owner)
+    volume_mounted(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
+    tree = database()
+    tree["allocations"]["db"]["volumes"] = [VOLUME, "logs:/logs"]
+    refused = deployed(three[0], owner, tree)
+    assert "no node has all of its volumes" in refused.reason and three[1].peer_id in refused.reason
+    tree["nodes"]["here"]["peer"] = three[1].peer_id
+    assert deployed(three[0], owner, tree).allocations.get().node == three[1]
+
+
+def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) -> None:
+    owner, homes = world.make_owner(), {"a": three[2], "b": three[1]}
+    for name, node in homes.items():
+        last = f"{'0' * 64}_{name}.{name}"
+        volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+    tree = world.ensemble(
+        {name: world.allocation("service", volumes=[VOLUME]) for name in homes},
+        nodes={name: {"allocations": [name]} for name in homes},
+    )
+    assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
+
+
+def test_a_further_spread_copy_is_not_drawn_to_the_volume_of_another(three: tuple[Node, Node, Node]) -> None:
+    owner, last = world.make_owner(), f"{'0' * 64}_here.db"
+    volume_mounted(three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+    tree = database()
+    tree["allocations"]["db"] |= {"replicas": 3, "spread": True}
+    homes = {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()}
+    assert (homes["db-1"], set(homes.values())) == (three[2], set(three))
+
+
+def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
+    three: tuple[Node, Node, Node],
+) -> None:
+    owner = world.make_owner()
+    deployed(three[0], owner, database(peer=three[2].peer_id), name="first")
+    assert deployed(three[0], owner, database(), name="second").allocations.get().node == three[2]
+
+
+def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    volumes_found(three[0], (), timezone.now())
+    refused = deployed(three[0], owner, database())
+    assert "the files of the volume data" in refused.reason and "volume delete data" in refused.reason
+    waiting = deployed(three[0], owner, database(), queue=True)
+    assert waiting.queued_at is not None
+    volume_delete(Volume.objects.get())
+    deployment_advance(waiting.pk, has_room=True)
+    assert waiting.allocations.exists()
+
+
+def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    folder = named_folder(settings.DMS_HOME.root, owner.did, "data")
+    volume_mounted(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
+    allocation = deployed(three[0], owner, database()).allocations.get()
+    folder.rmdir()
+    allocation_start(allocation.pk)
+    allocation.refresh_from_db()
+    assert allocation.status == "pending" and allocation.progress.endswith("volume delete data")
+    allocation_start(allocation.pk)
+    assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
+    assert not folder.exists()
+    folder.mkdir()
+    assert not volume_awaited(allocation) and Volume.objects.get().missing_at is None
+
+
+def test_the_node_with_the_volumes_must_be_where_the_ensemble_wants_it(
+    three: tuple[Node, Node, Node],
+) -> None:
+    owner = world.make_owner()
+    data_at(three[1], owner)
+    refused = deployed(three[0], owner, database(location={"accept": [{"continent": "Europe"}]}))
+    assert "location" in {one["check"] for one in refused.reasons if one["peer"] == three[1].name}
