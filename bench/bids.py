@@ -1,7 +1,7 @@
 """How many answers a bid request draws from 10,000 providers when 5 bids are wanted: simulated, 20 % loss.
 
-The product's sampling (`deployments.placement.bids.rules.sampling`) over a modelled mesh. The floor is what is wanted; the
-worst of all requests counts. `bids-1-of-100`: only one provider in a hundred can do it. `bids-unsure`: the
+The product's sampling (`deployments.placement.bids.rules.sampling`) over a modelled mesh. The floor is what is wanted;
+the worst of all requests counts. `bids-1-of-100`: only one provider in a hundred can do it. `bids-unsure`: the
 orchestrator takes them for twice or half as many as they are.
 """
 

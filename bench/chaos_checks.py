@@ -13,7 +13,7 @@ import docker
 from bench.chaos_plan import Plan
 from bench.chaos_world import World
 from bench.site import ROOT
-from workers.executors.docker.network import SPARE
+from workers.network.bridges import SPARE
 
 # Read in a process of its own: the site's database is never opened by hand in one that lives on.
 ROWS = """

@@ -1,7 +1,8 @@
 """`lab`: a month of a lab with 30 people, six teams and 12 machines, in simulated time, with the queue's own rules.
 
-The order (`deployments.placement.queue.rules.fairness`) and the backfill rule are the product's. People are modelled: each sends
-a burst of jobs, waits for its end, and sends the next one some hours later. `max_runtime` is up to twice the real time.
+The order (`deployments.placement.queue.rules.fairness`) and the backfill rule are the product's. People are modelled:
+each sends a burst of jobs, waits for its end, and sends the next one some hours later. `max_runtime` is up to twice the
+real time.
 """
 
 from __future__ import annotations

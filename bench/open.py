@@ -30,7 +30,7 @@ from bench.result import Result
 from bench.site import BenchSite
 from tests.support.services import free_port
 from tests.support.web_service import web_layer
-from workers.executors.docker.images.base_files import libraries
+from workers.images.base_files import libraries
 
 FILE_MIB, ROUNDS, ASKED, NOTEBOOKS = 1024, 5, 200, 200
 TAG = "dms-bench/open:1"

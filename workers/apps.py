@@ -15,23 +15,23 @@ class WorkersConfig(AppConfig):
 
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
-        from workers.backup.access import repository_open
-        from workers.backup.volumes.restoring import entries_in
-        from workers.connection.source import AllocationConnections
         from workers.executors.registry import container_name
-        from workers.files.git import fetched
-        from workers.files.store import Store
-        from workers.image.tags import digest_of
-        from workers.log.source import AllocationLogs
+        from workers.images.tags import digest_of
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
         from workers.probes.ports import port_holder, site_ports
         from workers.remote.results import AllocationResults
-        from workers.runner.terminals import AllocationTerminals
+        from workers.storage.backup.access import repository_open
+        from workers.storage.backup.volumes.restoring import entries_in
+        from workers.storage.files.git import fetched
+        from workers.storage.files.store import Store
+        from workers.storage.volume.folders import volume_names
+        from workers.streams.connection.source import AllocationConnections
+        from workers.streams.log.source import AllocationLogs
+        from workers.streams.terminals import AllocationTerminals
         from workers.transport.https import Https
         from workers.transport.libp2p import Libp2p
         from workers.transport.local import Local
-        from workers.volume.folders import volume_names
 
         libp2p = Libp2p(settings.DMS_HOME.socket(SOCKET))
         NODE.transports = {"local": Local(), "https": Https(), "libp2p": libp2p}

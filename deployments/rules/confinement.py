@@ -2,7 +2,7 @@
 
 The options are found in every spelling (`network_mode`, `NetworkMode`, `networkMode`, `network-mode`, nested as in
 `HostConfig`), so that a spelling that only one executor understands is checked too. Paths are checked as text;
-`workers.volume.folders` resolves links before anything is mounted.
+`workers.storage.volume.folders` resolves links before anything is mounted.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ class EventKind(StrEnum):
 
 
 class News(StrEnum):
-    """Marks a line that may be worth a notice to the deployment's owner. `deployments.lifecycle.notice.lines` decides."""
+    """Marks a line that may be worth a notice to the deployment's owner. `lifecycle.notice.lines` decides."""
 
     END = "end"
     CRASH = "crash"  # an attempt has failed

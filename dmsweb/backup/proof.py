@@ -17,8 +17,8 @@ from node.backup.selectors import repository_get
 from node.machine.rules.quantities import show_bytes
 from node.models import Volume
 from node.pages.rules.formats import count
-from workers.backup.access import backup_folder, compared, scratch, site_restic
-from workers.backup.restic import Restic
+from workers.storage.backup.access import backup_folder, compared, scratch, site_restic
+from workers.storage.backup.restic import Restic
 
 
 def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:

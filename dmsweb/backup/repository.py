@@ -25,9 +25,9 @@ from node.backup.services import site_did, snapshot_note
 from node.backup.snapshots import snapshots_expire
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.formats import count
-from workers.backup.access import compared, scratch, site_restic
-from workers.backup.restic import Restic
-from workers.backup.volumes.saving import volumes_save
+from workers.storage.backup.access import compared, scratch, site_restic
+from workers.storage.backup.restic import Restic
+from workers.storage.backup.volumes.saving import volumes_save
 
 
 def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]:

@@ -24,9 +24,9 @@ from node.backup.snapshots import snapshots_compare
 from node.models import Volume
 from node.selectors import host_node
 from node.wake import unsent
-from workers.backup.restic import Restic
-from workers.backup.volumes.restoring import snapshot_restore
-from workers.volume.folders import folder_of
+from workers.storage.backup.restic import Restic
+from workers.storage.backup.volumes.restoring import snapshot_restore
+from workers.storage.volume.folders import folder_of
 
 LOST: Final = "the site was restored from a backup"
 

@@ -21,10 +21,10 @@ from node.backup.selectors import open_runs
 from node.backup.services import site_did
 from node.models import Peer
 from node.volume.people import folder_name, owners_part
-from workers.files.results import results_of
-from workers.files.store import Store, stores
-from workers.log.files import MISSING
-from workers.log.storage import attempt_folder
+from workers.storage.files.results import results_of
+from workers.storage.files.store import Store, stores
+from workers.streams.log.files import MISSING
+from workers.streams.log.storage import attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
 NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"

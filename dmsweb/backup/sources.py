@@ -14,7 +14,7 @@ from dmsweb.backup import archive
 from dmsweb.home import Home
 from node.backup.rules.location import Location
 from node.backup.rules.snapshots import Stored, site_snapshot
-from workers.backup.restic import Restic
+from workers.storage.backup.restic import Restic
 
 
 class Source(Protocol):

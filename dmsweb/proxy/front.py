@@ -33,7 +33,7 @@ from dmsweb.proxy.rules import calls
 from dmsweb.proxy.rules.headers import SAFE, TOKEN, Headers, at_the_site, cookie, from_elsewhere, to_service
 from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
 from dmsweb.proxy.websocket import carry
-from workers.connection.copies import UPDATING, Way, service_port
+from workers.streams.connection.copies import UPDATING, Way, service_port
 
 # Paths below this one are the site's, also on the origin of a service.
 OWN = "/.dms/"

@@ -14,7 +14,7 @@ from deployments.outside import Unopened
 from dmsweb.proxy.connection import ServiceConnection
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
 from dmsweb.sockets.watch import Lapsed
-from workers.connection.copies import ServicePort, Way, connect_to
+from workers.streams.connection.copies import ServicePort, Way, connect_to
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]

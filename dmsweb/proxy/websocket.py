@@ -20,7 +20,7 @@ from dmsweb.proxy.http import Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
 from dmsweb.proxy.rules.headers import Headers, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
-from workers.connection.copies import Way, connect_to
+from workers.streams.connection.copies import Way, connect_to
 
 # The client library writes these itself.
 OF_THE_HANDSHAKE = frozenset((b"host", b"origin", b"user-agent"))

@@ -1,7 +1,7 @@
 """The WebSocket of one connection to a TCP port of an allocation, opened with a ticket of /dms/node/deployment/open.
 
 The first message from the site is `{"opened": {"window": bytes}}`, or `{"error": {problem}}`. The messages after it are
-those of `workers.connection.transport`.
+those of `workers.streams.connection.transport`.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from deployments.models import Allocation
 from deployments.outside import Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
-from workers.connection.copies import Way, connect_to, service_port
-from workers.connection.source import Connected, Factory
-from workers.connection.streams import Streams, Unconnected, splice
-from workers.connection.transport import CarriedTransport
+from workers.streams.connection.copies import Way, connect_to, service_port
+from workers.streams.connection.source import Connected, Factory
+from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.transport import CarriedTransport
 
 ENDED, REFUSED = 1000, 4403
 CLOSED = (1000, 1001)  # codes of a client that has closed the socket itself

@@ -26,7 +26,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.launch.processes.logs import last_line
 from dmsweb.testbed.rules.plan import NETWORK_BITS, SitePlan
 from dmsweb.testbed.shell import PATH, within
-from workers.executors.docker.images import base as base_image
+from workers.images import base as base_image
 
 NETWORK = re.compile(rb'\{"addrSpace":[^\x00]*?"scope":"\w+"\}')
 # The engine reads the addresses from this member. Under another name it is ignored, and the engine cleans the network

@@ -33,7 +33,7 @@ from tests.support.envelopes import Signer, client_of
 from tests.support.require import ROOT, require
 from tests.support.services import postgres_cluster, wait_for
 from tests.support.site import Site, running_site
-from workers.files.store import Store, stores
+from workers.storage.files.store import Store, stores
 
 pytestmark = pytest.mark.timeout(300)
 

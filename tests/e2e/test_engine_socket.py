@@ -12,7 +12,7 @@ import pytest
 from tests.e2e.test_examples import log_of
 from tests.support.own_engine import own_engine
 from tests.support.site import running_site
-from workers.executors.docker.images import base
+from workers.images import base
 
 FILE = """
 x-probe: &probe

@@ -16,7 +16,7 @@ from tests.e2e.working import onboard_when_free, shut_down
 from tests.support.engine import client
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.executors.docker.images.base_files import libraries, machine_layer
+from workers.images.base_files import libraries, machine_layer
 
 pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
 # The image that the template names.

@@ -22,7 +22,7 @@ from tests.support.envelopes import client_of
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from workers.executors.docker.images.base_files import libraries, machine_layer
+from workers.images.base_files import libraries, machine_layer
 
 pytestmark = pytest.mark.xdist_group("open_elsewhere")
 BLOB_BYTES = 20 << 20

@@ -21,7 +21,7 @@ from tests.e2e.working import leave_nothing, reached, shut_down
 from tests.support.engine import client
 from tests.support.require import require
 from tests.support.site import Site
-from workers.executors.docker.images.base_files import Layer, libraries, machine_layer
+from workers.images.base_files import Layer, libraries, machine_layer
 
 BASE = "dms-test/machine-of-templates"
 # The largest template fits on a small machine.

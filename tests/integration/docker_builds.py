@@ -13,11 +13,11 @@ from docker import DockerClient
 from deployments.storage.image.rules import image_of
 from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
-from workers.executors.docker.images.access import OWNER
-from workers.executors.docker.images.steps import label_of
 from workers.executors.order import ExecutionRequest
-from workers.files.context import Folder
-from workers.files.store import Store
+from workers.images.access import OWNER
+from workers.images.building.steps import label_of
+from workers.storage.files.context import Folder
+from workers.storage.files.store import Store
 
 
 class Build:

@@ -14,11 +14,11 @@ from docker import DockerClient
 from deployments.spec.ensemble.workload.model import Workload
 from tests.support import services
 from workers.executors.base import Execution, ExecutorError, State
-from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.base_files import machine_layer
+from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
+from workers.images.base import REFERENCE
+from workers.images.base_files import machine_layer
 
 WAIT_S = 30.0
 T = TypeVar("T")

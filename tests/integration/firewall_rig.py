@@ -16,7 +16,7 @@ from tests.support.namespaces import MOCK_PORT, Mock
 from tests.support.require import require
 from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, Machine, World, world
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.firewall import rules
+from workers.network.firewall import rules
 
 OPEN, GUEST, SEALED = Egress(), Egress(Reach.INTERNET), Egress(Reach.NOTHING)
 SERVE = ("sh", "-c", "echo served >/tmp/index.html; exec httpd -f -p 80 -h /tmp")

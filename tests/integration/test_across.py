@@ -17,7 +17,7 @@ from tests.support.remains import routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
-from workers.executors.docker.firewall import watchdog as watchdog
+from workers.network.firewall import watchdog as watchdog
 
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
 WEB = {

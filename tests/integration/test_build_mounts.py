@@ -13,9 +13,9 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.integration.test_docker_build import run
 from workers.executors.base import ExecutorError
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.building import caches
-from workers.volume.folders import found_folders
+from workers.images.base import REFERENCE
+from workers.images.building import caches
+from workers.storage.volume.folders import found_folders
 
 FILLS = f"FROM {REFERENCE}\nRUN --mount=type=cache,target=/c "
 

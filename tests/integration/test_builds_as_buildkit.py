@@ -18,8 +18,8 @@ from dmsweb.launch.testing.newer.running import NewerEngine, newer_engine
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
 from tests.support.require import require
-from workers.executors.docker.images import base
-from workers.executors.docker.images.access import OWNER
+from workers.images import base
+from workers.images.access import OWNER
 
 CASES = sorted((Path(__file__).parent / "dockerfiles").glob("*.Dockerfile"))
 TOKEN = "it's a $ecret of two words"

@@ -26,8 +26,8 @@ from tests.support.hanging_registry import HangingRegistry, hanging_registry
 from tests.support.migrated import tables_give
 from tests.support.services import wait_for
 from tests.support.stock import Stock, ending
-from workers.executors.docker.images.access import OWNER
-from workers.executors.docker.images.steps import label_of
+from workers.images.access import OWNER
+from workers.images.building.steps import label_of
 
 pytestmark = pytest.mark.timeout(900)
 ENGINE = Path("/var/run/docker.sock")

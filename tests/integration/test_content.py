@@ -27,7 +27,7 @@ from tests.support.site import Site
 from tests.support.testbed import Bed
 from tests.support.workers import machines
 from workers.executors.base import LABEL
-from workers.executors.docker.images.base_files import busybox_layer
+from workers.images.base_files import busybox_layer
 
 pytestmark = pytest.mark.timeout(1200)
 LOGIN = {"username": "user", "password": "secret"}

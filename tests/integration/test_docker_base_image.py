@@ -17,10 +17,10 @@ from tests.integration.docker_rig import Rig
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images import base as base_image
-from workers.executors.docker.images import base_files, pull
-from workers.executors.docker.images.programs import ProgramImage
-from workers.executors.docker.names.tool import Tool
+from workers.images import base as base_image
+from workers.images import base_files, pull
+from workers.images.programs import ProgramImage
+from workers.network.names.tool import Tool
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.checks import look
 from workers.executors.docker.rules.container import BUILDS
 from workers.executors.order import ExecutionRequest
+from workers.images.base import REFERENCE
+from workers.images.checks import look
 
 STEPS = """
 ARG WORD=none

@@ -11,10 +11,10 @@ from docker.utils import version_gte
 from tests.integration.docker_rig import Rig
 from tests.support.engine import unless_podman
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.subnets import Subnets
-from workers.executors.docker.router.container import Outside
+from workers.executors.docker.executor import DockerExecutor
+from workers.network.names.subnets import Subnets
+from workers.network.router.container import Outside
 
 pytestmark = unless_podman("refuses a second network of one name")
 

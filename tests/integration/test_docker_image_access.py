@@ -18,9 +18,9 @@ from tests.integration.docker_registry import Registry, docker_config, push, reg
 from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.images import checks, marks, stock, supply
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.order import ExecutionRequest
+from workers.images import checks, marks, stock, supply
+from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
 STRANGER = "did:key:stranger"

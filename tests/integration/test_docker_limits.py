@@ -18,8 +18,8 @@ import pytest
 from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_rig import Rig
 from workers.executors.base import State
-from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.executor import DockerExecutor
 
 SOCKET = engine_socket()
 REFUSED = {

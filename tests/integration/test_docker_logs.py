@@ -19,8 +19,8 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
 from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.executor import DockerExecutor
 
 SOCKET = Path(engine_socket())
 

@@ -19,13 +19,13 @@ from tests.support import runner as run
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
 from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker import network
-from workers.executors.docker.images import base
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.names import routes
 from workers.executors.docker.rules import container
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import BIND_DEFAULT
+from workers.images import base
+from workers.images.base import REFERENCE
+from workers.network import bridges as network
+from workers.network.names import routes
 
 __all__ = ["site"]
 

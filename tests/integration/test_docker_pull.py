@@ -23,9 +23,9 @@ from tests.integration.docker_rig import Rig
 from tests.support.services import free_port
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images import pull
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.order import Mount
+from workers.images import pull
+from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
 

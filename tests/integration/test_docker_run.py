@@ -16,9 +16,9 @@ from capabilities.rules.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import traits, unless_podman
 from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules import container as spec
-from workers.volume import folders
+from workers.images.base import REFERENCE
+from workers.storage.volume import folders
 
 
 def test_exit_codes_and_causes(rig: Rig) -> None:
@@ -217,7 +217,7 @@ def test_disk_use_is_that_of_its_own_layer(rig: Rig) -> None:
     wait_for(lambda: "done" in rig.text(execution_id), "the writing")
     assert "Read-only file system" in rig.text(execution_id)
     used = rig.docker.disk_used_bytes(execution_id)
-    # What its owner's volumes hold is `workers.volume.services`' to measure: it counts once for all who mount them.
+    # What its owner's volumes hold is measured apart: it counts once for all who mount them.
     assert 5 << 20 <= used < 6 << 20
     assert (mounts[0].source / "b").stat().st_size == 3 << 20
     assert rig.docker.disk_used_bytes("no-such-execution") == 0

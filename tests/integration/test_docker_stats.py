@@ -17,8 +17,8 @@ from workers.executors import usage
 from workers.executors.base import Stats
 from workers.executors.docker import usage as meter
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules.container import container_name
+from workers.images.base import REFERENCE
 
 MIB = 1 << 20
 BUSY = ("sh", "-c", "while :; do :; done")

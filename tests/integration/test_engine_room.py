@@ -27,10 +27,10 @@ from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError, State
-from workers.log.source import AllocationLogs, folder_of, keep_logs
 from workers.runner import advancing, reconciliation
 from workers.runner.disks import enforce_disk
 from workers.runner.request import work_dir
+from workers.streams.log.source import AllocationLogs, folder_of, keep_logs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

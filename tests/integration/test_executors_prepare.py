@@ -18,9 +18,9 @@ from tests.integration.process_site import Bench, process_bench
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker import DockerExecutor
-from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import Mount
+from workers.images.base import REFERENCE
 
 MAKE = """
 mkdir -p /opt/bin /lists; echo 'echo ran' > /opt/bin/plain; ln -s /data /linked

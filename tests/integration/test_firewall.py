@@ -15,7 +15,7 @@ from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig,
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.world import BEYOND, INTERNET_NAME
 from workers.executors.base import ExecutorError
-from workers.executors.docker.firewall.firewall import Sight
+from workers.network.firewall.firewall import Sight
 
 __all__ = ["node", "place"]
 

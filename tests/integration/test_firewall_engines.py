@@ -20,7 +20,7 @@ from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
 from tests.support.world import world
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.firewall.firewall import Sight
+from workers.network.firewall.firewall import Sight
 
 TARGETS = {"router": "192.0.2.1", "private": "10.9.8.7", "internet": "198.51.100.7"}
 

@@ -29,10 +29,10 @@ from tests.support.namespaces import MOCK_PORT
 from tests.support.world import BEYOND
 from tests.unit.node.machines import make_node
 from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker.firewall import rules, table
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.vm import VmExecutor
-from workers.firewall.watch import STOPPED, TAMPERED, FirewallWatch
+from workers.images.base import REFERENCE
+from workers.network.firewall import rules, table
+from workers.network.firewall.watch import STOPPED, TAMPERED, FirewallWatch
 
 __all__ = ["node", "place"]
 

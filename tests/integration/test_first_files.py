@@ -11,7 +11,7 @@ from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.starting import volumes
 from workers.executors.order import Mount
-from workers.volume.folders import mounts
+from workers.storage.volume.folders import mounts
 
 
 def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:

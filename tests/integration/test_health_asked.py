@@ -18,8 +18,8 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.commands import TookTooLong
-from workers.health.checks import Answer, Asked, ask
-from workers.health.connection import NotAnAllocation, bridge_of
+from workers.runner.health.checks import Answer, Asked, ask
+from workers.runner.health.connection import NotAnAllocation, bridge_of
 
 LIMIT_S = 20.0  # of one question here: a loaded machine answers late, a hostile one never
 SERVE = 'mkdir /tmp/w && cd /tmp/w && echo "$BODY" > health && exec httpd -f -p 8080 -h /tmp/w'

@@ -13,8 +13,8 @@ from deployments.rules import states
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
 from workers.executors.base import State
-from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules.container import container_name
+from workers.images.base import REFERENCE
 
 pytestmark = pytest.mark.django_db(transaction=True)
 SERVE = "mkdir -p /tmp/w && cd /tmp/w && exec httpd -f -p 8080 -h /tmp/w"

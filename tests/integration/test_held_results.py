@@ -27,12 +27,12 @@ from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import ended, eventually
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.browse.tree import CHUNK_BYTES
 from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker.images.base import REFERENCE
-from workers.files.results import Archive
+from workers.images.base import REFERENCE
 from workers.runner.reconciliation import compare
-from workers.runner.terminals import AllocationTerminals
+from workers.storage.browse.tree import CHUNK_BYTES
+from workers.storage.files.results import Archive
+from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -142,7 +142,7 @@ def test_results_are_stored_when_the_engine_answers_again(
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 
     asked: list[bool] = []
-    monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
     with monkeypatch.context() as patch:
         patch.setattr("workers.executors.process.archive.packed", away)
         row = started(node, executor)

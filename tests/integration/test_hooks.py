@@ -15,10 +15,10 @@ from deployments.services.stop import stop_ask
 from node.workers.stopping import Interrupted
 from tests.integration.turns import Site, container, row, site
 from workers.executors.docker.hooks import running
-from workers.log.source import AllocationLogs
 from workers.runner import hooks
 from workers.runner.job import Job
 from workers.runner.request import request_of
+from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

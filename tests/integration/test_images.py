@@ -18,7 +18,7 @@ from tests.integration.docker_registry import Registry, push, registry, relay
 from tests.integration.docker_rig import Rig
 from tests.support.engine import traits
 from tests.unit.deployments import world
-from workers.image import cleaning
+from workers.images import cleaning
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

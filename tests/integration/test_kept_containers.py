@@ -39,7 +39,7 @@ from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import ExecutorError, State
-from workers.executors.docker import DockerExecutor
+from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.rules.container import container_name
 from workers.executors.order import ExecutionRequest, Mount
 from workers.runner import reconciliation

@@ -20,9 +20,9 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.executors import registry
-from workers.executors.docker.images.base import REFERENCE
-from workers.log import reader, storage
-from workers.log.source import AllocationLogs
+from workers.images.base import REFERENCE
+from workers.streams.log import reader, storage
+from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 GO = "while [ ! -e /tmp/go ]; do sleep 0.1; done"

@@ -18,10 +18,10 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.support.require import require
 from tests.support.world import INTERNET, INTERNET_NAME, Machine, World, world
 from workers.executors.base import Membership
-from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names import routes
+from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.rules.container import container_name
+from workers.network.names import routes
 
 SUBNET = IPv4Network("10.217.4.0/22")
 SERVE = "mkdir /tmp/www; echo $0 > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www"

@@ -34,17 +34,17 @@ from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.executors.docker.images.access import OWNER
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.steps import label_of
-from workers.files import fetching
-from workers.files.store import Store
-from workers.image import cleaning
-from workers.log.source import AllocationLogs
+from workers.images import cleaning
+from workers.images.access import OWNER
+from workers.images.base import REFERENCE
+from workers.images.building.steps import label_of
 from workers.runner import preparation
 from workers.runner.job import Job
 from workers.runner.sync import Runner
-from workers.volume.folders import volume_names
+from workers.storage.files import fetching
+from workers.storage.files.store import Store
+from workers.storage.volume.folders import volume_names
+from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

@@ -24,9 +24,9 @@ from tests.support.require import require
 from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import State
-from workers.log.source import AllocationLogs, folder_of
 from workers.runner import reconciliation
 from workers.runner.sync import Runner
+from workers.streams.log.source import AllocationLogs, folder_of
 
 pytestmark = pytest.mark.django_db(transaction=True)
 WAIT_S = 30

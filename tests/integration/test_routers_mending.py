@@ -15,7 +15,7 @@ from tests.support.plans import contradictory_plan
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of
 from tests.support.services import wait_for
 from tests.support.world import World, world
-from workers.executors.docker.router.keys import PORTS_VARIABLE
+from workers.network.router.keys import PORTS_VARIABLE
 
 # WireGuard alone needs 15 s to give up a dead session.
 MENDED_S = 14

@@ -16,8 +16,8 @@ from tests.integration.test_memberships import SUBNET, Node, linked, told
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.routers import echoed, fetched, mesh
-from workers.executors.docker.images import base
-from workers.executors.docker.names import routes
+from workers.images import base
+from workers.network.names import routes
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.support.routers import mesh, reached
 from tests.support.world import world
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.router.routers import Routers
+from workers.network.router.routers import Routers
 
 
 def test_the_routers_of_two_sites_on_one_machine_keep_apart(tmp_path: Path) -> None:

@@ -28,10 +28,10 @@ from tests.integration.turns import site
 from tests.support import runner as run
 from tests.support import versions
 from workers.executors.base import ExecutorError, State
-from workers.executors.docker import DockerExecutor
-from workers.executors.docker.names import routes
-from workers.executors.docker.names.subnets import subnets_of
+from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
+from workers.network.names import routes
+from workers.network.names.subnets import subnets_of
 
 __all__ = ["image", "shop", "site"]
 

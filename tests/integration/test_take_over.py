@@ -32,9 +32,9 @@ from tests.support import runner as run
 from tests.support import versions
 from tests.support.services import free_port
 from tests.unit.deployments import world
-from workers.executors.docker.names import tool
-from workers.executors.docker.network import Networks, network_name
 from workers.executors.registry import container_name
+from workers.network.bridges import Networks, network_name
+from workers.network.names import tool
 from workers.runner import names, reconciliation
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("image")]

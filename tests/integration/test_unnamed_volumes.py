@@ -22,12 +22,12 @@ from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.pull import obtain
 from workers.executors.docker.starting import volumes
+from workers.images.base import REFERENCE
+from workers.images.pull import obtain
 from workers.runner.disks import enforce_disk
-from workers.volume.folders import owner_folder
-from workers.volume.services import SIZES
+from workers.storage.volume.folders import owner_folder
+from workers.storage.volume.services import SIZES
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]

@@ -18,8 +18,8 @@ from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import Executor
-from workers.executors.docker.images.base import REFERENCE
-from workers.health.runner import Alarm, Runner
+from workers.images.base import REFERENCE
+from workers.runner.health.runner import Alarm, Runner
 
 WAIT_S = 60.0
 

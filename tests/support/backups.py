@@ -16,8 +16,8 @@ from node.backup.rules.location import Location
 from node.backup.services import sealed
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
-from workers.backup.access import backup_folder
-from workers.backup.restic import Restic
+from workers.storage.backup.access import backup_folder
+from workers.storage.backup.restic import Restic
 
 KEY = "a key for the tests"
 S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-secret-of-s3"}

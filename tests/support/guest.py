@@ -17,7 +17,7 @@ import yaml
 from tests.support.require import ROOT, has, require
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.executors.docker.images.base_files import libraries
+from workers.images.base_files import libraries
 
 # Each module after those that it needs.
 MODULES = (

@@ -7,8 +7,8 @@ from pathlib import Path
 from docker import DockerClient
 
 from tests.support.require import require
-from workers.executors.docker.images.base import brought
-from workers.executors.docker.images.base_files import busybox_layer, libraries
+from workers.images.base import brought
+from workers.images.base_files import busybox_layer, libraries
 
 REFERENCE = "dms-test/postgres:1"
 DATA = "/var/lib/postgresql/data"

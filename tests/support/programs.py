@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.engine import client
-from workers.executors.docker.images.base_files import libraries, machine_layer
+from workers.images.base_files import libraries, machine_layer
 
 # Some programs have gigabytes.
 PATIENCE_S = 900

@@ -26,7 +26,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.world import Machine
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.router.routers import Routers
+from workers.network.router.routers import Routers
 
 IMAGE = "dms.local/base:1"
 WAIT_S = 40

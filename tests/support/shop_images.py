@@ -10,7 +10,7 @@ from docker import DockerClient
 
 from tests.support import postgres_image, shop
 from tests.support.web_service import web_layer
-from workers.executors.docker.images.base_files import libraries
+from workers.images.base_files import libraries
 
 PACKAGES = (
     "flask",

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.support.require import require
-from workers.executors.docker.images.base import brought
-from workers.executors.docker.images.base_files import libraries, machine_layer
+from workers.images.base import brought
+from workers.images.base_files import libraries, machine_layer
 
 if TYPE_CHECKING:
     from docker import DockerClient

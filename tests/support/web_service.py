@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from workers.executors.docker.images.base_files import Layer
+    from workers.images.base_files import Layer
 
 PACKAGES = ("uvicorn", "h11", "click", "websockets", "typing_extensions")
 PORT = 8000
@@ -25,7 +25,7 @@ PIECE = bytes(range(256)) * 1024
 
 def web_layer(application: str | Path = __file__) -> Layer:
     """Return the files of the image: this machine's Python, uvicorn, and `application` as the module `service`."""
-    from workers.executors.docker.images.base_files import machine_layer
+    from workers.images.base_files import machine_layer
 
     layer = machine_layer()
     assert layer is not None

@@ -23,7 +23,7 @@ if TYPE_CHECKING:  # the executor `process` needs only the standard library, and
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A folder for the execution. `workers.volume.folders` has already confined the host path `source`."""
+    """A folder for the execution. `workers.storage.volume.folders` has already confined the host path `source`."""
 
     source: Path
     destination: str

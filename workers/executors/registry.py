@@ -21,7 +21,7 @@ _made: dict[tuple[int, str], dict[str, Executor]] = {}
 
 
 def _docker(node_did: str) -> Executor:
-    from workers.executors.docker import DockerExecutor
+    from workers.executors.docker.executor import DockerExecutor
 
     bind_address = os.environ.get(BIND_VARIABLE) or BIND_DEFAULT
     return DockerExecutor(node_did, settings.DMS_HOME.root, bind_address=bind_address)

@@ -19,7 +19,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.notice.rules.letters import Answer, Letter, Target, signed_headers
 from node.workers.stopping import cut_when_stopping, leave_if_stopping
-from workers.files.web import Guarded, header
+from workers.storage.files.web import Guarded, header
 
 FAULTS = (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError)
 

@@ -23,8 +23,8 @@ from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from node.models import Node
 from node.peers.rules.delivery import Unreachable
-from workers.log.storage import attempt_folder, keep_pieces
 from workers.runtime.alone import alone
+from workers.streams.log.storage import attempt_folder, keep_pieces
 
 logger = logging.getLogger(__name__)
 WHOLE = ".whole"

@@ -36,11 +36,11 @@ from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
 from node.workers.stopping import leave_if_stopping
-from workers.files.results import part_of, results_of
-from workers.log.storage import OVER, RESULTS, attempt_folder
 from workers.remote.logs import comes as log_comes
 from workers.remote.nodes.client import log_of, on_other_node
 from workers.runtime.alone import alone
+from workers.storage.files.results import part_of, results_of
+from workers.streams.log.storage import OVER, RESULTS, attempt_folder
 
 logger = logging.getLogger(__name__)
 TEXTS_MAX = DUE_MAX = 1_000

@@ -13,7 +13,7 @@ from node.machine.services.ledger import ledger
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import executor_of
-from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
+from workers.storage.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 
 logger = logging.getLogger(__name__)
 

@@ -21,16 +21,16 @@ from node.wake import NETWORK, node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, Execution, ExecutorError, State
-from workers.files.mounted import merge_back
-from workers.files.results import KEEP_RESULTS, keep_results
-from workers.log.source import keep_logs
 from workers.runner import names
 from workers.runner.hooks import before_stop
 from workers.runner.job import Job, Steps, attempt_of
 from workers.runner.kept import measure_if_kept, remove_unless_kept
 from workers.runner.request import executor_of
-from workers.volume.services import SIZES
-from workers.volume.unnamed import volumes_rescued
+from workers.storage.files.mounted import merge_back
+from workers.storage.files.results import KEEP_RESULTS, keep_results
+from workers.storage.volume.services import SIZES
+from workers.storage.volume.unnamed import volumes_rescued
+from workers.streams.log.source import keep_logs
 
 logger = logging.getLogger(__name__)
 KILLED_EXIT_CODE: Final = 137

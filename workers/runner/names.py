@@ -18,12 +18,12 @@ from deployments.lifecycle.allocation.services.names import WITH_NAMES, changing
 from deployments.models import Allocation
 from node.selectors import local_ids
 from workers.executors.base import ExecutorError
-from workers.executors.docker.network import locked
 from workers.executors.registry import executors
-from workers.firewall.orders import guard
+from workers.network import joining
+from workers.network.bridges import locked
+from workers.network.firewall.orders import guard
 from workers.runner.job import Job
 from workers.runner.request import executor_of
-from workers.subnet import joining
 
 logger = logging.getLogger(__name__)
 

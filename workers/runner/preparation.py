@@ -11,12 +11,12 @@ from deployments.models import Allocation
 from deployments.rules.versions import ONE_WRITER
 from deployments.spec.ensemble.model import START_FIRST, UpdateSpec
 from workers.executors.order import ExecutionRequest
-from workers.files.fetching import with_files
-from workers.image.cleaning import with_room
-from workers.log.source import Attempt, keep_logs
+from workers.images.cleaning import with_room
 from workers.runner.job import Job, attempt_of
 from workers.runner.request import executor_of, request_of
-from workers.secret.fetching import with_secrets
+from workers.storage.files.fetching import with_files
+from workers.storage.secret.fetching import with_secrets
+from workers.streams.log.source import Attempt, keep_logs
 
 
 def prepare(job: Job) -> Prepared:

@@ -35,11 +35,11 @@ from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, Networking, Runtime, State
 from workers.executors.registry import executors
-from workers.files.held import held_expire
-from workers.log.storage import keep_logs
 from workers.runner.kept import kept_compare
 from workers.runner.names import arranged
 from workers.runner.sync import Runner
+from workers.storage.files.held import held_expire
+from workers.streams.log.storage import keep_logs
 
 logger = logging.getLogger(__name__)
 

@@ -26,12 +26,12 @@ from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.order import ExecutionRequest, WorkOrder
 from workers.executors.registry import executors
-from workers.firewall.watch import demand_proof
-from workers.image.cleaning import full_for
+from workers.images.cleaning import full_for
+from workers.network.firewall.watch import demand_proof
 from workers.runner.job import Job
-from workers.volume.folders import mounts, owner_folder
-from workers.volume.limits import most_of
-from workers.volume.people import as_person
+from workers.storage.volume.folders import mounts, owner_folder
+from workers.storage.volume.limits import most_of
+from workers.storage.volume.people import as_person
 
 
 def work_dir(allocation: Allocation) -> Path:

@@ -24,16 +24,16 @@ from deployments.storage.volume.services import writer_ending
 from deployments.storage.volume.unnamed import VolumeBusy, note_unused
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.executors.registry import executors
-from workers.files.fetching import with_files
-from workers.health.runner import ALARM
-from workers.image.cleaning import with_room
+from workers.images.cleaning import with_room
 from workers.runner import names, preparation
 from workers.runner.ending import finish, remove_soon
+from workers.runner.health.runner import ALARM
 from workers.runner.job import Job, Steps, attempt_of
 from workers.runner.request import executor_of, request_of
-from workers.secret.fetching import Awaited, with_secrets
-from workers.volume.services import SIZES, copy_awaited, may_meet_volumes, volume_awaited
-from workers.volume.unnamed import UnnamedVolumes
+from workers.storage.files.fetching import with_files
+from workers.storage.secret.fetching import Awaited, with_secrets
+from workers.storage.volume.services import SIZES, copy_awaited, may_meet_volumes, volume_awaited
+from workers.storage.volume.unnamed import UnnamedVolumes
 
 logger = logging.getLogger(__name__)
 Result = TypeVar("Result")

@@ -21,8 +21,8 @@ from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
 from workers.executors.base import Runtime
 from workers.executors.registry import executors
-from workers.health.runner import ALARM, Runner
 from workers.runner import reconciliation
+from workers.runner.health.runner import ALARM, Runner
 from workers.runner.sync import runner_of
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE, now_s

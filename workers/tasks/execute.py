@@ -18,16 +18,16 @@ from node.wake import node_queue, wake
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
-from workers.files.cleaning import clean_if_due
-from workers.firewall.orders import guard
+from workers.network.firewall.orders import guard
 from workers.runner import names, reconciliation
 from workers.runner.disks import enforce_disk, relieve_disk
 from workers.runner.sync import local_runner, runner_of
-from workers.runner.terminals import clear_up
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane
+from workers.storage.files.cleaning import clean_if_due
+from workers.storage.volume.services import SIZES
+from workers.streams.terminals import clear_up
 from workers.tasks import subnet
-from workers.volume.services import SIZES
 
 NETWORKS = Lane("networks", 8)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from celery import shared_task
 
 from capabilities.rules.numbers import NUMBERS
-from workers.files.serving import serve as serve_parts
 from workers.runtime.pool import Lane
+from workers.storage.files.serving import serve as serve_parts
 
 SERVES = Lane("files", 2 * NUMBERS.files_asks_at_once)
 

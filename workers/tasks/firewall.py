@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 
 from node.selectors import local_node
-from workers.firewall.watch import watch
+from workers.network.firewall.watch import watch
 from workers.runtime.alone import alone
 
 

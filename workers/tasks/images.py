@@ -9,7 +9,7 @@ from node.models import Image
 from node.selectors import local_node
 from node.wake import node_queue
 from node.workers.rules import on_worker_node
-from workers.image import cleaning, named
+from workers.images import cleaning, named
 from workers.runner import reconciliation
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, holder_in, send_once

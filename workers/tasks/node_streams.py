@@ -10,9 +10,9 @@ from typing import Any
 
 from celery import shared_task
 
-from workers.connection import serving
 from workers.remote.nodes import server
 from workers.runtime.threads import in_thread
+from workers.streams.connection import serving
 
 
 @shared_task(name="workers.tasks.elsewhere.logs")

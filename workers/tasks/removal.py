@@ -7,8 +7,8 @@ from django.utils import timezone
 
 from deployments.removal import take_away as rows_take_away
 from node.workers.rules import on_worker_node
-from workers.log.retention import folder_remove, sweep
 from workers.runtime.alone import alone, leftovers_remove
+from workers.streams.log.retention import folder_remove, sweep
 
 
 @shared_task

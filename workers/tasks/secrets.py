@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 
 from workers.runtime.pool import Lane
-from workers.secret.fetching import give as give_secrets
+from workers.storage.secret.fetching import give as give_secrets
 
 GIVES = Lane("secrets", 8)
 

@@ -11,12 +11,12 @@ from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
 from deployments.services.series import series_wake
 from node.wake import NETWORK
-from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
+from workers.storage.files.results import KEEP_RESULTS
 
 KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)

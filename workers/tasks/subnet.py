@@ -9,9 +9,9 @@ from node.logger.rules.context import about
 from node.selectors import local_ids
 from node.wake import node_queue
 from node.workers.stopping import pause
+from workers.network import joining
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
-from workers.subnet import joining
 
 ROUTERS = Lane("routers", 8)
 

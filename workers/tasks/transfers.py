@@ -12,12 +12,12 @@ from deployments.storage.backup.services import SAVE
 from deployments.storage.transfer.progress import transfers_due
 from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK
-from workers.backup.volumes.mirror import mirrors_trim
-from workers.backup.volumes.restoring import fetched_forget
-from workers.backup.volumes.saving import asked_save
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, holder_in, send_once
-from workers.transfer.services import known_forget, transfer_work
+from workers.storage.backup.volumes.mirror import mirrors_trim
+from workers.storage.backup.volumes.restoring import fetched_forget
+from workers.storage.backup.volumes.saving import asked_save
+from workers.storage.transfer.services import known_forget, transfer_work
 
 COPIES = Lane("copies", NUMBERS.transfers_at_once)
 LAST_PASSES = Lane("last passes", NUMBERS.transfers_at_once)

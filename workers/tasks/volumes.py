@@ -18,8 +18,8 @@ from node.wake import NETWORK
 from workers.remote.volumes import compare_with, deleted_there, to_delete
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Lane, holder_in, send_once
+from workers.storage.volume.services import MEASURE, REMOVE, SIZES, volume_remove
 from workers.tasks.peers import with_site
-from workers.volume.services import MEASURE, REMOVE, SIZES, volume_remove
 
 WALKS = Lane("volumes", 2)
 

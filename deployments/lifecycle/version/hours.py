@@ -1,4 +1,4 @@
-"""Keeps the hours of a deployment equal to those of its wanted version. `deployments/lifecycle/schedule` acts on them."""
+"""Keeps the hours of a deployment equal to those of its wanted version. The topic `schedule` acts on them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Begins and ends the pause of lending. `deployments/placement/bids/services/preferences.py` makes the nodes follow it."""
+"""Begins and ends the pause of lending. The preferences for bids make the nodes follow it."""
 
 from __future__ import annotations
 

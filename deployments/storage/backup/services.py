@@ -1,4 +1,4 @@
-"""Asks for the backup of a volume and for a restore. A worker of the host node does both (`workers/backup/volumes`)."""
+"""Asks for the backup of a volume and for a restore. A worker of the host node does both."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transfers as rows: opened, finished, cancelled. A worker of the host node does the copying (`workers/transfer`)."""
+"""Transfers as rows: opened, finished, cancelled. A worker of the host node does the copying."""
 
 from __future__ import annotations
 

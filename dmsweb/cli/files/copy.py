@@ -15,9 +15,9 @@ from deployments.spec.formats.archives import Broken, gathered, sifted
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.ignore import warn_of_private
 from dmsweb.cli.files.results import FROM_WORKLOAD, machine
-from workers.browse.packer import name_of, packed
-from workers.browse.tree import CHUNK_BYTES, Fault
-from workers.browse.unpacker import unpacked
+from workers.storage.browse.packer import name_of, packed
+from workers.storage.browse.tree import CHUNK_BYTES, Fault
+from workers.storage.browse.unpacker import unpacked
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19

@@ -13,7 +13,7 @@ from pathlib import Path
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, Ignored, Read
 from dmsweb.cli.common.output import Output
-from workers.browse.tree import shown
+from workers.storage.browse.tree import shown
 
 # static/dms/private.js has the same names.
 PRIVATE = re.compile(r"\.venv|\.env(?!\.(example|sample|template)$)(\..+)?")

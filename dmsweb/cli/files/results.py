@@ -25,9 +25,9 @@ from deployments.spec.formats.results import Left
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
-from workers.browse.packer import NO_CONTENT
-from workers.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, shown
-from workers.browse.unpacker import Arrival, Rules, Unpacker
+from workers.storage.browse.packer import NO_CONTENT
+from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, shown
+from workers.storage.browse.unpacker import Arrival, Rules, Unpacker
 
 # A link that led out of its copy would make the next command that uses its name write or read anywhere.
 FROM_WORKLOAD = Rules(bars_link=leaves, spares_disk=True)

@@ -128,7 +128,7 @@ def restore(
 
 
 def _list(session: Session, location: Location) -> None:
-    from workers.backup.restic import Restic
+    from workers.storage.backup.restic import Restic
 
     with tempfile.TemporaryDirectory() as folder:
         restic = Restic(location, Path(folder), locks=False)

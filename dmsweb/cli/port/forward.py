@@ -19,9 +19,9 @@ from deployments.outside import Unopened
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.terminal import connection_to
-from workers.connection.socket import SocketCarrier
-from workers.connection.streams import Streams, Unconnected, splice
-from workers.connection.transport import carried
+from workers.streams.connection.socket import SocketCarrier
+from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.transport import carried
 
 OPEN = "/dms/node/deployment/open"
 LOOPBACK = "127.0.0.1"

@@ -18,7 +18,7 @@ from tests.support.engine import client
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
-from workers.executors.docker.images.base_files import machine_layer
+from workers.images.base_files import machine_layer
 
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms-test/notebook-of-a-day"

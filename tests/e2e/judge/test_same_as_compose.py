@@ -19,7 +19,7 @@ import pytest
 from tests.e2e.judge.facts import silent_differences
 from tests.e2e.judge.sides import PATIENCE_S, on_site, with_compose
 from tests.support.engine import is_podman
-from workers.executors.docker.images import base
+from workers.images import base
 
 CASES = Path(__file__).with_name("cases")
 

@@ -21,7 +21,7 @@ from workers.executors.base import ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hooks import pausing
 from workers.executors.docker.hooks.pausing import Pause, paused_since, pauses_end
-from workers.executors.docker.images import base
+from workers.images import base
 
 HOLDS = """import pathlib, sys
 from workers.executors.docker.engine import Engine

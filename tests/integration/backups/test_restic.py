@@ -16,7 +16,7 @@ from node.backup.rules.location import Location
 from node.backup.rules.tags import Tags
 from node.workers import stopping
 from tests.support.require import require
-from workers.backup.restic import Restic
+from workers.storage.backup.restic import Restic
 
 TAGS = Tags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
 
@@ -103,7 +103,7 @@ def test_a_lock_that_this_site_has_not_taken_stays_although_it_has_the_same_host
     with pytest.raises(Refusal):
         list(chunks)
     with monkeypatch.context() as patch, pytest.raises(Refusal) as refusal:
-        patch.setattr("workers.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=3.0))
+        patch.setattr("workers.storage.backup.restic.NUMBERS", replace(NUMBERS, backup_lock_wait_s=3.0))
         restic.check()
     assert refusal.value.code == "repository_locked"
     other.check()

@@ -10,7 +10,7 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import Location
 from tests.support.backups import KEY, S3_KEYS, s3_server, sftp_server
-from workers.backup.access import repository_open
+from workers.storage.backup.access import repository_open
 
 
 def refused(location, **changes):

@@ -37,12 +37,12 @@ from tests.support.trees import MIB, described
 from tests.unit.deployments import world
 from tests.unit.deployments.storage.transfer.test_copying import Place, refused
 from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
-from workers.backup.access import backup_folder, site_restic
-from workers.backup.volumes import owners, saving
-from workers.backup.volumes.mirror import mirrors_trim
-from workers.backup.volumes.restoring import fetched_forget, snapshot_restore
-from workers.backup.volumes.saving import asked_save, volumes_save
-from workers.backup.volumes.straight import has_views, view_of
+from workers.storage.backup.access import backup_folder, site_restic
+from workers.storage.backup.volumes import owners, saving
+from workers.storage.backup.volumes.mirror import mirrors_trim
+from workers.storage.backup.volumes.restoring import fetched_forget, snapshot_restore
+from workers.storage.backup.volumes.saving import asked_save, volumes_save
+from workers.storage.backup.volumes.straight import has_views, view_of
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
     site: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(saving, "has_views", lambda: False)
-    monkeypatch.setattr("workers.backup.volumes.mirror.FREE_PART", 0)
+    monkeypatch.setattr("workers.storage.backup.volumes.mirror.FREE_PART", 0)
     site.volume("data", "precious")
     number = saved(site, "data")
     assert list(backup_folder("mirrors").iterdir())

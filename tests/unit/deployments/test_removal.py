@@ -19,8 +19,8 @@ from deployments.removal import take_away
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
-from workers.log.retention import Kept, sweep, too_much
-from workers.log.storage import RESULTS, root
+from workers.streams.log.retention import Kept, sweep, too_much
+from workers.streams.log.storage import RESULTS, root
 
 __all__ = ["site"]
 pytestmark = pytest.mark.django_db

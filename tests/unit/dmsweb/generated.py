@@ -34,7 +34,7 @@ from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 from tests.unit.node.doorway import Sender
 from tests.unit.node.machines import StillProbe
-from workers.files.store import Store
+from workers.storage.files.store import Store
 
 
 class Nobody:

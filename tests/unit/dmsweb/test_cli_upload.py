@@ -24,7 +24,7 @@ from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import Reader, scan
 from dmsweb.cli.files.uploads import Uploads
-from workers.files.store import Store
+from workers.storage.files.store import Store
 
 
 class Played:

@@ -16,8 +16,8 @@ from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
 from dmsweb.cli.files.uploads import Uploads
-from workers.files.context import Folder
-from workers.files.store import Store
+from workers.storage.files.context import Folder
+from workers.storage.files.store import Store
 
 TEXT = """\
 allocations:

@@ -20,9 +20,9 @@ from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
 from tests.support.identity_provider import identity_provider
 from tests.support.require import ROOT, require
-from workers.executors.docker.firewall import watchdog as watchdog
-from workers.executors.docker.router import container as router
 from workers.executors.process import cgroups, namespaces
+from workers.network.firewall import watchdog as watchdog
+from workers.network.router import container as router
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "clock", "proxy", "docker"]
 NAMES += ["network_programs", "user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]

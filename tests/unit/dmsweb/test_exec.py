@@ -35,7 +35,7 @@ from node.actors.invocation import invoke
 from tests.support.rows import instance_row
 from tests.support.services import wait_for
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
-from workers.runner import terminals
+from workers.streams import terminals
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 HERE = (b"origin", b"http://localhost")

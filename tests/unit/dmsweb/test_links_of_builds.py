@@ -12,9 +12,9 @@ from deployments.spec.formats.entries import FOLDER, LINK, ROOT, Entry, Unfit, w
 from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
-from workers.files.context import Folder
-from workers.files.store import Store
-from workers.files.trees import tree_of
+from workers.storage.files.context import Folder
+from workers.storage.files.store import Store
+from workers.storage.files.trees import tree_of
 
 
 def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:

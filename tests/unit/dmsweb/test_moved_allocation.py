@@ -31,7 +31,7 @@ from tests.support.rows import instance_row
 from tests.unit.deployments import world
 from tests.unit.dmsweb.elsewhere import Spread
 from tests.unit.dmsweb.moved import Moved, move
-from workers.log import source
+from workers.streams.log import source
 
 # A request that names the allocation, for each behavior that answers with its id.
 ASKED: dict[str, dict[str, Any]] = {

@@ -24,7 +24,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.array.batch import Batch
 from tests.unit.dmsweb.test_pages_form import NEW, SUMMARY, fields
-from workers.log.storage import RESULTS, attempt_folder, keep_pieces
+from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
 
 
 @pytest.fixture(autouse=True)

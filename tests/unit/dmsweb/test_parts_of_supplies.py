@@ -17,8 +17,8 @@ from deployments.storage.files.services import fetch
 from deployments.storage.image.services import image_add
 from node.models import Image
 from tests.unit.workers.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
-from workers.image import named
-from workers.image.cleaning import full_for
+from workers.images import named
+from workers.images.cleaning import full_for
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from node.actors.invocation import invoke
 from node.outside import OUTSIDE as OF_THE_NODE
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, service, tree, worked
-from workers.connection import copies
+from workers.streams.connection import copies
 
 pytestmark = pytest.mark.django_db(transaction=True)
 STOP_FIRST = {"order": "stop-first"}

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from node.image.rules import Layer, Stored, asked_for, counted, expendable, full_name
-from workers.executors.docker.images.stock import layers
+from workers.images.stock import layers
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 BASE, PYTHON, NODE = Layer("base", 100), Layer("python", 40), Layer("node", 30)

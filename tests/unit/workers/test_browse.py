@@ -17,12 +17,12 @@ import pytest
 
 from deployments.outside import Command
 from deployments.rules.browsing import picture, table, text
-from workers.browse.here import KEPT, Files, program_text, request
-from workers.browse.packer import packed
-from workers.browse.program import look
-from workers.browse.tree import Fault, Tree
-from workers.browse.unpacker import Rules
-from workers.browse.unpacker import unpacked as unpacked_by
+from workers.storage.browse.here import KEPT, Files, program_text, request
+from workers.storage.browse.packer import packed
+from workers.storage.browse.program import look
+from workers.storage.browse.tree import Fault, Tree
+from workers.storage.browse.unpacker import Rules
+from workers.storage.browse.unpacker import unpacked as unpacked_by
 
 
 def tree(root: Path) -> Tree:

@@ -10,8 +10,8 @@ import pytest
 
 from deployments.models import Allocation
 from deployments.outside import Unopened
-from workers.connection import site
-from workers.connection.threads import in_thread
+from workers.streams.connection import site
+from workers.streams.connection.threads import in_thread
 
 pytestmark = pytest.mark.django_db
 

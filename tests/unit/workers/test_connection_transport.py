@@ -8,8 +8,8 @@ import os
 
 import pytest
 
-from workers.connection.streams import Streams, Unconnected, splice
-from workers.connection.transport import CarriedTransport
+from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.transport import CarriedTransport
 
 pytestmark = pytest.mark.asyncio
 WINDOW = 1 << 20

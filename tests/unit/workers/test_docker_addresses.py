@@ -5,9 +5,9 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 
 from deployments.access.subnet.rules.wire import Share
-from workers.executors.docker.names.parts import SegmentShare
-from workers.executors.docker.names.pools import LATEST, AddressPool, AddressPools, Entry
-from workers.executors.docker.names.routes import TABLES, captured, routes_in
+from workers.network.names.parts import SegmentShare
+from workers.network.names.pools import LATEST, AddressPool, AddressPools, Entry
+from workers.network.names.routes import TABLES, captured, routes_in
 
 LATER = 1e6
 

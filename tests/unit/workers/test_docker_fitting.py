@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from workers.executors.docker.images.platforms import misfit
+from workers.images.platforms import misfit
 
 QEMU = "enabled\ninterpreter /usr/bin/qemu-aarch64-static\nflags: F\noffset 0\nmagic {magic}\nmask ff\n"
 ARM64 = "7f454c460201010000000000000000000200b700"

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
-from workers.executors.docker.images import logins
-from workers.executors.docker.images.logins import Login, operators, own
+from workers.images import logins
+from workers.images.logins import Login, operators, own
 
 SECRET = "S3cr3t"
 AUTH = {"auth": base64.b64encode(f"user:{SECRET}".encode()).decode()}

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, candidates, obstacle
-from workers.executors.docker.images.rules import Progress, failure
-from workers.executors.docker.names.subnets import free_subnet
 from workers.executors.docker.streams import frames, pumping
+from workers.images.rules import Progress, failure
+from workers.network.names.subnets import free_subnet
 
 
 def framed(stream: int, payload: bytes) -> bytes:

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from workers.files.downloads import downloaded
-from workers.files.store import Store
-from workers.files.web import ALLOWED_VARIABLE, is_public
+from workers.storage.files.downloads import downloaded
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE, is_public
 
 CONTENT = bytes(range(256)) * 8_000
 CHECKSUM = f"sha256:{hashlib.sha256(CONTENT).hexdigest()}"

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from node.image.rules import Layer
 from node.machine.rules.engines import Traits
 from workers.executors.docker.dialects.podman import facts_of, parted
-from workers.executors.docker.images.stock import spread
+from workers.images.stock import spread
 
 STORE = {"DockerRootDir": "/docker", "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
 PATHS = st.lists(st.sampled_from(["a", "b", "é" * 60]), min_size=1, max_size=3).map("/".join)

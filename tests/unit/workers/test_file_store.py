@@ -20,9 +20,9 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.files.scan import scan
 from node.volume.people import keeper
 from workers.executors.order import Inside
-from workers.files.fetching import obtain
-from workers.files.store import Absent, Store
-from workers.files.trees import archive, tree_of
+from workers.storage.files.fetching import obtain
+from workers.storage.files.store import Absent, Store
+from workers.storage.files.trees import archive, tree_of
 
 LARGE = bytes(range(256)) * 4_000
 

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.firewall.rules.egress import Egress, Opening, Reach
-from workers.executors.docker.firewall import rules
-from workers.executors.docker.firewall.files import Files, Loaded, Order
+from workers.network.firewall import rules
+from workers.network.firewall.files import Files, Loaded, Order
 
 LISTINGS = """\
 1: lo    inet 127.0.0.1/8 scope host lo\\       valid_lft forever preferred_lft forever

@@ -12,9 +12,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.repository import Repository, is_address
 from tests.support.git_server import git, serving
-from workers.files.git import fetched
-from workers.files.store import Store
-from workers.files.web import ALLOWED_VARIABLE
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE
 
 LARGE = b"0123456789abcdef" * (BUNDLE_CHUNK_BYTES // 16) + b"end"
 

@@ -14,8 +14,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError
-from workers.health import runner as module
-from workers.health.runner import Alarm, Runner
+from workers.runner.health import runner as module
+from workers.runner.health.runner import Alarm, Runner
 
 pytestmark = pytest.mark.django_db(transaction=True)
 CHECK = {"type": "command", "exec": ["check"], "interval": "10s", "retries": 2}

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from deployments.spec.ensemble.model import HealthcheckSpec
 from tests.support.examples import examples
 from tests.support.require import ROOT, require
-from workers.health import checks as module
-from workers.health.checks import Asked, ask
-from workers.health.connection import NotAnAllocation, bridge_of
+from workers.runner.health import checks as module
+from workers.runner.health.checks import Asked, ask
+from workers.runner.health.connection import NotAnAllocation, bridge_of
 
 PIECES = st.sampled_from(
     [
@@ -89,7 +89,10 @@ def test_addresses_that_are_nobodys_own(address: str) -> None:
         bridge_of(address)
 
 
-LOOK = "from workers.health.connection import bridge_of, is_bridge; print(bridge_of('10.9.9.5'), is_bridge('lo'))"
+LOOK = (
+    "from workers.runner.health.connection import bridge_of, is_bridge; "
+    "print(bridge_of('10.9.9.5'), is_bridge('lo'))"
+)
 
 
 def test_a_bridge_is_known_in_a_network_namespace_whose_links_sys_does_not_show() -> None:

@@ -18,8 +18,8 @@ import pytest
 from deployments.spec.formats.archives import END, Broken, sifted
 from dmsweb.cli.files.results import FROM_WORKLOAD
 from tests.support.archives import archive_of
-from workers.browse.tree import FOLDER, Fault, Tree
-from workers.browse.unpacker import unpacked
+from workers.storage.browse.tree import FOLDER, Fault, Tree
+from workers.storage.browse.unpacker import unpacked
 
 
 def unpack(folder: Path, archive: io.BytesIO, only: str = "", **rules: Any) -> list[str]:

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from workers.executors.process.shim import Log
-from workers.log import files
+from workers.streams.log import files
 
 MS = 1_000_000
 LINES = st.lists(st.tuples(st.sampled_from([1, 2]), st.binary(max_size=12)), max_size=20)

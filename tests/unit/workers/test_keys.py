@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from deployments.spec.ensemble.model import KeySpec
 from workers.executors.order import Inside
-from workers.secret.keys import copies_of, home_of
+from workers.storage.secret.keys import copies_of, home_of
 
 PASSWD = "root:x:0:0::/root:/bin/sh\nana:x:7:8::/home/ana:/bin/sh\n"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
-from workers.health.listeners import only_loopback
+from workers.runner.health.listeners import only_loopback
 
 HEADER = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 

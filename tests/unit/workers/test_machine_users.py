@@ -14,7 +14,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.accounts.services import user_machine_set
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-from workers.volume.people import as_person
+from workers.storage.volume.people import as_person
 
 SOMEBODY = next(one for one in pwd.getpwall() if one.pw_uid)
 

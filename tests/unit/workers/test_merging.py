@@ -16,11 +16,11 @@ from node.workers.stopping import Interrupted
 from tests.support.require import require
 from workers.executors.base import ExecutorError
 from workers.executors.docker import browse, folders
-from workers.files import editing
-from workers.files.merging import folder_made, merge
-from workers.files.seeds import seed_note, seeds_of
-from workers.files.store import Store
-from workers.volume.folders import seed_of
+from workers.storage.files import editing
+from workers.storage.files.merging import folder_made, merge
+from workers.storage.files.seeds import seed_note, seeds_of
+from workers.storage.files.store import Store
+from workers.storage.volume.folders import seed_of
 
 USER = (7, 8)
 # Text by path. A text that begins with -> is a link, and / is an empty folder.

@@ -37,11 +37,11 @@ from tests.unit.deployments.played_site import asks, steps
 from tests.unit.node.doorway import House, house
 from tests.unit.node.host_seen import HostSeen, host_sees
 from tests.unit.node.other_site import Other, reachable
-from workers.log import storage
-from workers.log.source import AllocationLogs
 from workers.remote import logs
 from workers.remote.samples import RemoteSampler
-from workers.runner.terminals import AllocationTerminals
+from workers.streams.log import storage
+from workers.streams.log.source import AllocationLogs
+from workers.streams.terminals import AllocationTerminals
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 BEGIN_NS = 1_700_000_000 * SECOND_NS

@@ -19,8 +19,8 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from workers.executors.process import logs
 from workers.executors.process.shim import Log
-from workers.log import files as logfiles
-from workers.log import reader
+from workers.streams.log import files as logfiles
+from workers.streams.log import reader
 
 
 class Written:

@@ -21,9 +21,9 @@ from deployments.spec.formats.archives import END, Sieve, opened
 from deployments.spec.formats.results import Left
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
-from workers.files.results import Archive, part_of
 from workers.remote import results as remote
 from workers.remote.results import Found
+from workers.storage.files.results import Archive, part_of
 
 NAMES = st.text(st.characters(exclude_characters="/\0", exclude_categories=("Cs",)), min_size=1, max_size=60)
 PATHS = st.lists(NAMES.filter(lambda name: name not in (".", "..")), min_size=1, max_size=6).map("/".join)
@@ -83,7 +83,7 @@ class Played:
 
 
 def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
     inside = tmp_path / "work"
@@ -113,7 +113,7 @@ def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pyt
 @pytest.fixture
 def work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The working folder of a sandbox."""
-    monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
+    monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
     (tmp_path / "work" / "run3").mkdir(parents=True)
     return tmp_path / "work"
 

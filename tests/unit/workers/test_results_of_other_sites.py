@@ -25,9 +25,9 @@ from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
 from tests.support.rows import spec_document
 from tests.unit.workers.test_of_other_sites import Provider, here, row, there
-from workers.log import retention, storage
-from workers.log.storage import RESULTS, attempt_folder
 from workers.remote.results import due, fetch_if_due
+from workers.streams.log import retention, storage
+from workers.streams.log.storage import RESULTS, attempt_folder
 
 __all__ = ["here", "row", "there"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])

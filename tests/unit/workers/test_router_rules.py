@@ -21,9 +21,9 @@ from deployments.access.subnet.rules.wire import (
     Way,
 )
 from tests.support.plans import contradictory_plan
-from workers.executors.docker.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
-from workers.executors.docker.router.rules import names, settings
-from workers.executors.docker.router.rules.layout import (
+from workers.network.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
+from workers.network.router.rules import names, settings
+from workers.network.router.rules.layout import (
     NOWHERE,
     Attachment,
     RouterHost,

@@ -31,12 +31,12 @@ from node.peers.services import outgoing
 from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
 from tests.unit.deployments import world
 from tests.unit.node.machines import StillProbe
-from workers.files.downloads import downloaded
-from workers.files.store import Store
-from workers.files.web import ALLOWED_VARIABLE
 from workers.probes import benchmark as probes
+from workers.storage.files.downloads import downloaded
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE
+from workers.storage.volume.folders import filling, mounts, set_aside, used_bytes
 from workers.tasks import sites
-from workers.volume.folders import filling, mounts, set_aside, used_bytes
 
 WAIT_S = 30
 

@@ -18,14 +18,14 @@ from typing import Any
 import pytest
 
 from tests.support.trees import MIB, described, filled
-from workers.browse.here import Files, program_text
-from workers.browse.tree import Fault
-from workers.transfer.ends import End
-from workers.transfer.frames import BYTES_MAX, LENGTHS, frame
-from workers.transfer.here import MODULES
-from workers.transfer.known import Known
-from workers.transfer.listing import BLOCK_BYTES, Entry
-from workers.transfer.passes import Pass, Tally, compared
+from workers.storage.browse.here import Files, program_text
+from workers.storage.browse.tree import Fault
+from workers.storage.transfer.ends import End
+from workers.storage.transfer.frames import BYTES_MAX, LENGTHS, frame
+from workers.storage.transfer.here import MODULES
+from workers.storage.transfer.known import Known
+from workers.storage.transfer.listing import BLOCK_BYTES, Entry
+from workers.storage.transfer.passes import Pass, Tally, compared
 
 WAIT = "TICK_NS: Final = 2 * NS"
 
@@ -205,7 +205,7 @@ def shuffled(root: Path, randomly: random.Random) -> None:
 def test_any_changes_at_both_ends_and_during_a_pass_end_equal(pair: Pair, seed: int) -> None:
     randomly = random.Random(seed)
     with pair.end("send") as source, pair.end("receive") as target, pytest.MonkeyPatch.context() as patch:
-        patch.setattr("workers.transfer.passes.BATCH_STEPS", 3)
+        patch.setattr("workers.storage.transfer.passes.BATCH_STEPS", 3)
         known = Known(pair.folder / "known", "boots")
         for _ in range(12):
             for folder in (*[pair.source] * 12, *[pair.target] * 3):

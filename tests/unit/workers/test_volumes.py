@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
-from workers.files.removal import remove_folder
-from workers.volume.folders import mounts, named_folder, owner_folder, used_bytes
+from workers.storage.files.removal import remove_folder
+from workers.storage.volume.folders import mounts, named_folder, owner_folder, used_bytes
 
 OWNER = "did:key:owner"
 

@@ -22,14 +22,14 @@ from docker.errors import APIError, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
-from workers.browse.here import Files, program_text, request
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
-from workers.executors.docker.images import base
-from workers.executors.docker.network import locked
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import STREAMS, chunks_of, is_in
+from workers.images import base
+from workers.network.bridges import locked
+from workers.storage.browse.here import Files, program_text, request
 
 PLACE = "/volumes"
 

@@ -47,22 +47,10 @@ from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Console, Input
-from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.hooks.pausing import Pause
 from workers.executors.docker.hooks.rules import request_for
 from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
-from workers.executors.docker.images import pull
-from workers.executors.docker.images.access import Private
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.build_log import BuildLog, with_build
-from workers.executors.docker.images.exchange import awaited
-from workers.executors.docker.images.platforms import platforms
-from workers.executors.docker.images.stock import Stock
-from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
-from workers.executors.docker.names.keeper import Keeper
-from workers.executors.docker.names.memberships import Memberships
-from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
 from workers.executors.docker.rules import container as spec
@@ -75,9 +63,21 @@ from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
 from workers.executors.docker.starting.subpaths import Leftovers
 from workers.executors.docker.starting.trial import try_out
-from workers.executors.docker.tunnel.tunnels import Tunnels
 from workers.executors.docker.usage import Meter
 from workers.executors.order import ExecutionRequest, Unnamed
+from workers.images import pull
+from workers.images.access import Private
+from workers.images.base import REFERENCE
+from workers.images.building.log import BuildLog, with_build
+from workers.images.exchange import awaited
+from workers.images.platforms import platforms
+from workers.images.stock import Stock
+from workers.images.supply import Images
+from workers.network.firewall.firewall import Firewall
+from workers.network.names.keeper import Keeper
+from workers.network.names.memberships import Memberships
+from workers.network.names.tool import Tool
+from workers.network.tunnel.tunnels import Tunnels
 
 LISTED_STATES = ("created", "dead", "removing")
 

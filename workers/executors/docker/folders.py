@@ -17,9 +17,9 @@ from docker.errors import APIError
 from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images import pull
-from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.exchange import awaited
+from workers.images import pull
+from workers.images.base import REFERENCE
+from workers.images.exchange import awaited
 
 PLACE = "/volumes"
 ENGINE = Engine()

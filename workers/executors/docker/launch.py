@@ -20,15 +20,15 @@ from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
-from workers.executors.docker.images.platforms import chosen, inspected
-from workers.executors.docker.names.doubles import is_ambiguous
-from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.starting import connecting, subpaths, updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.executors.order import ExecutionRequest, Inside
+from workers.images.platforms import chosen, inspected
+from workers.network.bridges import Networks
+from workers.network.names.doubles import is_ambiguous
 from workers.probes.ports import in_use
 
 APPEAR_TRIES = 100

@@ -34,8 +34,8 @@ from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.streams import HEADER_BYTES
 from workers.executors.process import logs as files
 from workers.executors.process.shim import Log
-from workers.log import files as logfiles
-from workers.log.files import NAMES
+from workers.streams.log import files as logfiles
+from workers.streams.log.files import NAMES
 
 READ_BYTES = 1 << 18
 WHOLE, LOCK = "whole", "lock"

@@ -26,7 +26,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.mounts import engine_volumes
 from workers.executors.docker.rules.state import moment
 from workers.executors.usage import Disks
-from workers.volume.folders import used_bytes
+from workers.storage.volume.folders import used_bytes
 
 
 def written_bytes(document: Mapping[str, Any]) -> int:
@@ -35,7 +35,7 @@ def written_bytes(document: Mapping[str, Any]) -> int:
     They include the volumes that the image declares, because the engine makes them for this container and removes them
     with it. The engine copies the image's files into such a volume, and these count only once they change. The same
     holds for files that the workload writes before the engine has recorded its start. Only a process that may read the
-    engine's volumes (root) can measure them. `workers.volume.services` measures named volumes.
+    engine's volumes (root) can measure them. `workers.storage.volume.services` measures named volumes.
     """
     total = int(document.get("SizeRw") or 0)
     began = moment(str((document.get("State") or {}).get("StartedAt") or ""))

@@ -8,10 +8,10 @@ from collections.abc import Generator, Iterator
 from itertools import chain
 
 from deployments.spec.formats.results import ABSENT
-from workers.browse import packer
-from workers.browse.tree import FOLDER, Fault, Tree
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.state import Folder
+from workers.storage.browse import packer
+from workers.storage.browse.tree import FOLDER, Fault, Tree
 
 WORK = "/work"
 

@@ -22,8 +22,6 @@ from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import leave_if_stopping
-from workers.browse.here import Files
-from workers.browse.here import request as files_request
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
 from workers.executors.order import ExecutionRequest
@@ -32,6 +30,8 @@ from workers.executors.process.probe import Probe
 from workers.executors.process.state import Folder, execution_of, node_hash, shim_alive
 from workers.executors.process.terminal import ProcessTerminal
 from workers.executors.usage import Disks
+from workers.storage.browse.here import Files
+from workers.storage.browse.here import request as files_request
 
 PROBES = "probe"  # the folder of test sandboxes, beside those of the nodes
 _PAUSE_S = 0.02  # between two looks at a status file; a pidfd reports the end itself

@@ -11,7 +11,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NUMBERS_OF, Piece, lost
 from workers.executors.base import Cause, ExecutorError
-from workers.log import files
+from workers.streams.log import files
 
 ENDED_ASKED_EVERY_S = 0.2
 PORTION_BYTES = 1 << 20

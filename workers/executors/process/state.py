@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.executors.process.shim import boot_id, read_json, start_ticks, write_json
-from workers.files.removal import remove_folder
+from workers.storage.files.removal import remove_folder
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 

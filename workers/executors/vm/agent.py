@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.network import locked
+from workers.network.bridges import locked
 
 ANSWER_S: Final = 10
 PAUSES_S: Final = (0.05, 0.1, 0.2, 0.4, 0.8)

@@ -12,8 +12,6 @@ from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
-from workers.executors.docker.names.tool import Tool
-from workers.executors.docker.network import locked
 from workers.executors.order import ExecutionRequest, Unnamed
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
@@ -22,6 +20,8 @@ from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.forwarder import Forwarders
 from workers.executors.vm.guest import in_container
+from workers.network.bridges import locked
+from workers.network.names.tool import Tool
 from workers.probes.kvm import group_of_kvm
 
 

@@ -13,9 +13,9 @@ from docker.errors import APIError, NotFound
 
 from workers.executors.base import EXECUTOR, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.tool import PYTHON, Tool
 from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
 from workers.executors.vm.image import FOLDER
+from workers.network.names.tool import PYTHON, Tool
 
 PROGRAM: Final = Path(__file__).with_name("forwarder_program.py").read_text(encoding="utf-8")
 GROUP: Final = 1

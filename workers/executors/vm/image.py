@@ -11,9 +11,9 @@ from typing import Final
 from docker import APIClient
 from docker.errors import DockerException
 
-from workers.executors.docker.images.base import brought, demand_same_machine
-from workers.executors.docker.images.base_files import Layer, busybox_layer, libraries, output_of
 from workers.executors.vm.firmware import uefi
+from workers.images.base import brought, demand_same_machine
+from workers.images.base_files import Layer, busybox_layer, libraries, output_of
 
 REFERENCE: Final = "dms.local/vm:1"
 START: Final = "/bin/start-guest"

@@ -19,10 +19,10 @@ from deployments.access.logs.cursor import Cursor, pack
 from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
-from workers.files.results import results_of
-from workers.log.source import AllocationLogs
 from workers.remote.nodes.pipes import Broken, Heartbeat, Pipe
-from workers.runner.terminals import AllocationTerminals
+from workers.storage.files.results import results_of
+from workers.streams.log.source import AllocationLogs
+from workers.streams.terminals import AllocationTerminals
 
 logger = logging.getLogger(__name__)
 PIECE_BYTES = 65_536

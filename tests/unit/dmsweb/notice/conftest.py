@@ -19,8 +19,8 @@ from node.notice.rules.kinds import Kind
 from node.notice.services import notify
 from tests.support.receivers import HOST, Mails, Webhooks
 from tests.unit.dmsweb.conftest import People
-from workers.files.web import ALLOWED_VARIABLE
 from workers.notice.sending import send
+from workers.storage.files.web import ALLOWED_VARIABLE
 
 
 def ask(people: People, name: str, path: str, **members: Any) -> dict[str, Any]:

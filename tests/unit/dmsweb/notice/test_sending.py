@@ -26,8 +26,8 @@ from node.notice.services import notify_operators
 from node.workers.stopping import Interrupted
 from tests.support.receivers import HOST, Webhooks
 from tests.unit.dmsweb.notice.conftest import ask, tell, work
-from workers.files.web import ALLOWED_VARIABLE
 from workers.notice.sending import send
+from workers.storage.files.web import ALLOWED_VARIABLE
 
 HOUR_S = 3600
 

@@ -13,7 +13,7 @@ from typing import Final
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NUMBERS_OF, Piece
 from workers.executors.docker.streams import HEADER_BYTES, frames
-from workers.log.files import without_first
+from workers.streams.log.files import without_first
 
 OUTPUT: Final = "output"
 OUTPUT_MAX_BYTES: Final = 1 << 20

@@ -24,13 +24,13 @@ from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
-from workers.executors.docker.images import base
-from workers.executors.docker.network import locked
 from workers.executors.docker.rules.mounts import SUBPATH, Subpath, subpaths_of
 from workers.executors.docker.starting.volumes import passing
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import chunks_of
 from workers.executors.order import Mount
+from workers.images import base
+from workers.network.bridges import locked
 
 HELD: Final = b"held"
 # It prints the number of the first folder that fails. It ends with its input, and so with a worker that is killed.

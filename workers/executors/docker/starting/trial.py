@@ -24,12 +24,12 @@ from workers.executors.docker import nvidia
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.gpu import gpu_options_on
-from workers.executors.docker.images.platforms import chosen
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import refused, without
 from workers.executors.docker.starting.volumes import passing
 from workers.executors.order import ExecutionRequest
 from workers.executors.rules import PATH, is_below, no_command, places_of
+from workers.images.platforms import chosen
 
 # The engine mounts these into every container.
 OF_THE_ENGINE: Final = ("/proc", "/sys", "/dev", "/run", "/sbin/docker-init")

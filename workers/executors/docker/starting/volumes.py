@@ -17,11 +17,11 @@ from docker.errors import NotFound
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.images.platforms import of_container
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
 from workers.executors.docker.rules.mounts import engine_volumes
 from workers.executors.order import BEGINS, ExecutionRequest, Inside, Mount, Unnamed
-from workers.volume.folders import filling, is_reserved
+from workers.images.platforms import of_container
+from workers.storage.volume.folders import filling, is_reserved
 
 
 def declared(engine: Engine, request: ExecutionRequest, image: Mapping[str, Any]) -> list[str]:

@@ -16,7 +16,7 @@ from deployments.storage.files.services import store_of
 from dmsweb.cli.files.scan import scan
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
-from workers.files.store import Store
+from workers.storage.files.store import Store
 
 APP = "reg.example/alice/app"
 KNOWN = {"environment": ["A=${secret:SHOP}"]}

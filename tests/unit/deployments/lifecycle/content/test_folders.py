@@ -21,7 +21,7 @@ from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.volume.folders import filling, mounts, seed_of
+from workers.storage.volume.folders import filling, mounts, seed_of
 
 
 def translated(folder: Path, **services: Any) -> Translation:

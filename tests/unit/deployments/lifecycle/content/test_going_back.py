@@ -20,7 +20,7 @@ from deployments.storage.secret.given import values_renew, values_to_start
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.files import cleaning
+from workers.storage.files import cleaning
 
 FIRST = Ran("sha256:first", ("registry.example.org/db:17@sha256:1",))
 

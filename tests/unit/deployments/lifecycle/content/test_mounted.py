@@ -12,10 +12,10 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.files.mounted import bundles_in, merge_back, merge_due, merge_for
-from workers.files.seeds import seed_note
-from workers.files.store import Store
-from workers.volume.folders import owner_folder, seed_of
+from workers.storage.files.mounted import bundles_in, merge_back, merge_due, merge_for
+from workers.storage.files.seeds import seed_note
+from workers.storage.files.store import Store
+from workers.storage.volume.folders import owner_folder, seed_of
 
 
 class Beside:

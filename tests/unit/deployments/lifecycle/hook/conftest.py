@@ -21,7 +21,7 @@ from deployments.storage.files.services import store_of
 from dmsweb.home import Home
 from tests.support.git_server import git, serving
 from tests.unit.deployments.lifecycle.change.conftest import Scene, scene, service, shop
-from workers.files.web import ALLOWED_VARIABLE
+from workers.storage.files.web import ALLOWED_VARIABLE
 
 __all__ = ["scene"]
 TOKEN = "the-token-of-alice"

@@ -12,9 +12,9 @@ from deployments.spec.formats.repository import Repository
 from deployments.spec.template.library import FORM
 from tests.support.git_server import git, serving
 from tests.unit.deployments.lifecycle.hook.conftest import TOKEN, Hooked
-from workers.files.git import fetched
-from workers.files.store import Store
-from workers.files.web import ALLOWED_VARIABLE, may_carry_login
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE, may_carry_login
 
 LOGIN = "ada:s3cr3t"
 

@@ -39,7 +39,7 @@ from tests.unit.dmsweb.notice.conftest import work
 from tests.unit.node.doorway import House
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 from tests.unit.node.other_site import reachable
-from workers.files.web import ALLOWED_VARIABLE
+from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 
 DAY_S = 86_400

@@ -38,7 +38,7 @@ from tests.unit.deployments.lifecycle.notice.causes import (
 )
 from tests.unit.deployments.played_site import CHANGING, Provider
 from tests.unit.node.doorway import House
-from workers.volume.limits import disk_warn
+from workers.storage.volume.limits import disk_warn
 
 pytestmark = pytest.mark.django_db
 FAILED = "failed: job has failed. one failed: exit code 3."

@@ -19,7 +19,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from workers.files.store import Store
+from workers.storage.files.store import Store
 
 
 def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:

@@ -14,9 +14,9 @@ from deployments.spec.template.library import templates
 from deployments.spec.template.services import source_add, source_remove, sources
 from tests.support.git_server import git, serving
 from tests.unit.deployments.world import make_node
-from workers.files.git import fetched
-from workers.files.store import Store
-from workers.files.web import ALLOWED_VARIABLE
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.django_db
 

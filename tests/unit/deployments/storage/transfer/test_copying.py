@@ -34,11 +34,11 @@ from node.outside import OUTSIDE
 from node.volume.services import volume_measured, volume_mounted, volumes_bytes
 from tests.support.trees import MIB, described, filled
 from tests.unit.deployments import world
-from workers.files.removal import remove_folder
-from workers.runner.terminals import AllocationTerminals
-from workers.transfer.services import known_folder, known_forget, transfer_work
-from workers.volume.folders import named_folder, owner_folder, seed_of
-from workers.volume.services import Sizes, copy_awaited, volume_remove
+from workers.storage.files.removal import remove_folder
+from workers.storage.transfer.services import known_folder, known_forget, transfer_work
+from workers.storage.volume.folders import named_folder, owner_folder, seed_of
+from workers.storage.volume.services import Sizes, copy_awaited, volume_remove
+from workers.streams.terminals import AllocationTerminals
 
 KEY = "0" * 32
 

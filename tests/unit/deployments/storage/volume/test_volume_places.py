@@ -26,8 +26,8 @@ from node.models import Node, Volume
 from node.volume.services import volume_mounted, volumes_found
 from tests.support.runner import allocation_start
 from tests.unit.deployments import world
-from workers.volume.folders import named_folder
-from workers.volume.services import volume_awaited
+from workers.storage.volume.folders import named_folder
+from workers.storage.volume.services import volume_awaited
 
 pytestmark = pytest.mark.django_db
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}

@@ -1,1 +1,0 @@
-"""The worker's care for the firewall of its node."""

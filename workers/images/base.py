@@ -1,0 +1,97 @@
+"""Builds the reserved image `dms.local/base:1` from the machine's own programs, so that it needs no registry.
+
+The image offers `sh`, the usual small tools, `wget -q -O - URL` and `httpd -f -p PORT -h FOLDER`. On a machine with
+busybox it holds only busybox. Otherwise it holds the machine's shell, tools and Python with their shared libraries, and
+two small replacements for wget and httpd. Limit the time of wget with `timeout 5 wget ..`, because Debian 12's busybox
+crashes on `wget -T`.
+"""
+
+from __future__ import annotations
+
+import json
+import platform
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from docker import APIClient
+from docker.errors import APIError, DockerException, ImageNotFound
+
+from deployments.storage.image.rules import OWN
+from workers.images.base_files import Layer, busybox_layer, machine_layer
+
+REPOSITORY = OWN
+REFERENCE = "dms.local/base:1"
+# The same with Python in any case, for the site's own work on files. No ensemble can name it.
+WITH_PYTHON = "dms.local/files:1"
+CONTENT_LABEL = "dms.content"
+MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
+PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
+
+
+def ensure(client: APIClient, *, timeout_s: float, reference: str = REFERENCE) -> str:
+    """Make sure that the engine has one of the images with the current content, and return the hash of this content.
+
+    The caller must hold a lock. DockerException says why the image cannot be built here.
+    """
+    demand_same_machine(client, reference)
+    return brought(client, reference, _layer(reference), timeout_s=timeout_s)
+
+
+def brought(
+    client: APIClient, reference: str, layer: Layer, *, timeout_s: float, changes: Sequence[str] = ()
+) -> str:
+    """Make sure that the engine has the image `reference` with the content of `layer`, and return its hash.
+
+    `changes` are lines as in a Dockerfile.
+    """
+    digest, old = layer.digest(), ""
+    try:
+        found = client.inspect_image(reference)  # type: ignore[no-untyped-call]
+        if ((found.get("Config") or {}).get("Labels") or {}).get(CONTENT_LABEL) == digest:
+            return digest
+        old = str(found["Id"])
+    except ImageNotFound:
+        pass
+    repository, _, tag = reference.rpartition(":")
+    response = client.post(
+        f"{client.base_url}/v{client.api_version}/images/create",
+        params={
+            "fromSrc": "-",
+            "repo": repository,
+            "tag": tag,
+            "changes": [f"LABEL {CONTENT_LABEL}={digest}", f"ENV PATH={PATH}", 'CMD ["/bin/sh"]', *changes],
+        },
+        data=layer.tar(),
+        headers={"Content-Type": "application/tar"},
+        timeout=timeout_s,
+    )
+    # A failure after the first byte arrives as a line in a body with status 200.
+    for line in response.text.splitlines():
+        document = json.loads(line) if line.strip() else {}
+        if "error" in document or not response.ok:
+            raise DockerException(str(document.get("error") or document.get("message") or line))
+    if old:
+        with suppress(APIError):  # containers may still use it
+            client.remove_image(old)
+    return digest
+
+
+def demand_same_machine(client: APIClient, reference: str) -> None:
+    """Raise DockerException if programs of this machine do not run where the engine is."""
+    version = client.version()
+    here, there = MACHINES.get(platform.machine().lower(), platform.machine()), version.get("Arch")
+    if sys.platform != "linux" or version.get("Os") != "linux" or here != there:
+        raise DockerException(
+            f"programs of this machine ({sys.platform}/{here}) do not run on the machine of the engine "
+            f"({version.get('Os')}/{there}); name an image of a registry instead of {reference}"
+        )
+
+
+def _layer(reference: str) -> Layer:
+    layer = (None if reference == WITH_PYTHON else busybox_layer()) or machine_layer()
+    if layer is None:
+        raise DockerException(
+            f"{reference} cannot be built: this machine has neither busybox nor a shell; install busybox-static"
+        )
+    return layer

@@ -1,0 +1,118 @@
+"""The folders that `RUN --mount=type=cache` keeps from one build to the next.
+
+    DMS_HOME/work/volumes/<hash of the owner's DID>/.build-caches/
+        <key>/files    what the command sees
+        <key>/whole    says that it has got its owner, its mode and its first files
+        <key>.lock     held while a command runs; its time is that of the last use
+
+They lie among the owner's volumes, so that they are measured, listed and counted like one. A command gets only `files`,
+so it cannot put a link in the place of the folder that the engine mounts.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from deployments.spec.formats.bundle import CACHES_VOLUME
+from workers.executors.base import ExecutorError
+from workers.executors.docker import folders as rooted
+from workers.storage.files.removal import remove_folder
+from workers.storage.volume.folders import owner_folder, used_bytes
+
+logger = logging.getLogger(__name__)
+FILES, WHOLE, LOCK = "files", "whole", ".lock"
+WAIT_S: Final = 0.2
+
+
+class Caches:
+    """The caches of one owner, as one build uses them. `proceed` raises an exception when it must stop waiting."""
+
+    def __init__(self, home: Path, owner_did: str, proceed: Callable[[], None]) -> None:
+        self._folder = owner_folder(home, owner_did) / CACHES_VOLUME
+        self._proceed = proceed
+        self._used: set[str] = set()
+
+    @contextmanager
+    def held(self, key: str, fill: Callable[[Path], None], *, shared: bool, anew: bool) -> Iterator[Path]:
+        """Give the folder of a cache. `fill` makes FILES in a new one. With `anew`, its first use finds it new."""
+        place = self._folder / key
+        anew = anew and key not in self._used
+        self._used.add(key)
+        while True:
+            alone = anew or not shared or not (place / WHOLE).exists()
+            self._folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._folder.mkdir(mode=0o700, exist_ok=True)
+            with _locked(place, alone=alone) as lock:
+                if lock is not None and alone and (anew or not (place / WHOLE).exists()):
+                    _remove(place)
+                    place.mkdir(mode=0o700)
+                    fill(place)
+                    (place / WHOLE).touch()
+                    anew = False
+                    continue  # others may share it from now on
+                if lock is not None and (place / WHOLE).exists():
+                    os.utime(lock)
+                    yield place / FILES
+                    return
+            self._proceed()
+            time.sleep(WAIT_S)
+
+
+def size_of(folder: Path) -> int:
+    """Return the bytes in a cache, also of files that the site's own user may not read."""
+    try:
+        return used_bytes(folder, strict=True)
+    except PermissionError:
+        return rooted.used_bytes(folder)
+
+
+def clean(home: Path, unused_s: float) -> int:
+    """Delete the caches that no command holds, and that none has used for so long. Return their size."""
+    freed = 0
+    for folder in (home / "work" / "volumes").glob(f"*/{CACHES_VOLUME}"):
+        for file in folder.glob(f"*{LOCK}"):
+            place = file.with_suffix("")
+            try:
+                with _locked(place, alone=True) as lock:
+                    if lock is not None and os.fstat(lock).st_mtime <= time.time() - unused_s:
+                        size = size_of(place)
+                        _remove(place)
+                        file.unlink()
+                        freed += size
+            except (ExecutorError, OSError) as error:
+                logger.warning("the cache %s stays: %s", place, error)
+        with suppress(OSError):  # it has other caches
+            folder.rmdir()
+    return freed
+
+
+def _remove(place: Path) -> None:
+    (place / WHOLE).unlink(missing_ok=True)
+    if remove_folder(place):
+        rooted.remove(place)
+
+
+@contextmanager
+def _locked(place: Path, *, alone: bool) -> Iterator[int | None]:
+    """Give the open lock of a cache; None if somebody else has it, or has just deleted it."""
+    path = place.with_suffix(LOCK)
+    try:
+        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except FileNotFoundError:
+        yield None
+        return
+    try:
+        held = False
+        with suppress(BlockingIOError, FileNotFoundError):
+            fcntl.flock(file, (fcntl.LOCK_EX if alone else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+            held = os.path.samestat(os.fstat(file), path.stat())
+        yield file if held else None
+    finally:
+        os.close(file)

@@ -1,0 +1,86 @@
+"""The output of a build, with which the log of the attempt begins."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Self
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import Piece
+from workers.executors.docker.recording import LOCK, WHOLE, Recording
+from workers.executors.process import logs as files
+from workers.executors.process.shim import Log
+from workers.streams.log import files as logfiles
+
+# This file says that the log of no container follows: the start has failed, or is still to come.
+ALONE = "alone"
+
+
+class BuildLog:
+    """Writes the output of one build, as the stream stderr. There is no file before the first text.
+
+    The log is open until the container runs, so that a reader who follows it finds the container behind it.
+    Without `starts`, the image is only prepared.
+    """
+
+    def __init__(self, folder: Path, *, starts: bool) -> None:
+        self.folder = folder
+        self._starts = starts
+        self._log: Log | None = None
+        self._lock = -1
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        runs = self._starts and kind is None
+        if runs:
+            (self.folder / ALONE).unlink(missing_ok=True)
+        if self._log is None:
+            return
+        self._log.close()
+        if not runs:
+            (self.folder / ALONE).touch()
+        (self.folder / WHOLE).touch()
+        os.close(self._lock)
+
+    def write(self, text: str | bytes) -> None:
+        """Append to the output."""
+        if self._log is None:
+            shutil.rmtree(self.folder, ignore_errors=True)
+            self.folder.mkdir(parents=True, mode=0o700)
+            self._lock = os.open(self.folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            fcntl.flock(self._lock, fcntl.LOCK_EX)
+            self._log = Log(str(self.folder / "stderr.log"), 2 * NUMBERS.log_max_bytes)
+        self._log.write(text if isinstance(text, bytes) else text.encode(errors="replace"), time.time_ns())
+
+
+def with_build(
+    folder: Path,
+    query: LogQuery,
+    rest: Callable[[LogQuery], Iterator[list[Piece]]],
+    stopped: Callable[[], bool],
+) -> Iterator[list[Piece]]:
+    """Yield the output of the build in `folder`, and then the log of the container, which `rest` returns."""
+    recording = Recording(folder)
+    if query.follow and recording.grows:
+        yield from files.read(folder, query, ended=lambda: not recording.grows, stopped=stopped)
+        if not stopped() and not (folder / ALONE).exists():
+            yield from rest(replace(query, tail=None))
+        return
+    alone, tail = recording.grows or (folder / ALONE).exists(), query.tail
+    if tail is not None and not alone:
+        last = rest(replace(query, follow=False))
+        tail = max(tail - sum(piece[2].count(b"\n") for batch in last for piece in batch), 0)
+    yield from logfiles.read(
+        folder, query.stream, tail=tail, since_ns=query.since_ns, until_ns=query.until_ns
+    )
+    if not alone:
+        yield from rest(query)

@@ -1,0 +1,35 @@
+"""The registries that the engine may ask for the work of another site.
+
+The engine connects from the machine itself. Without this check, an image's name would probe any port that it reaches.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection
+
+from deployments.storage.secret.rules.registries import HUB, registry_of
+from workers.executors.base import Cause, ExecutorError
+from workers.storage.files.web import is_public
+
+
+def demand_open_registry(image: str, named: Collection[str]) -> None:
+    """Raise ExecutorError unless the image's registry has only public addresses, or the owner has named it."""
+    registry = registry_of(image).lower()
+    if registry == HUB or registry in map(str.lower, named):
+        return
+    host = registry[1:].partition("]")[0] if registry.startswith("[") else registry.partition(":")[0]
+    try:
+        found = [str(row[4][0]) for row in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError) as fault:
+        if isinstance(fault, socket.gaierror) and fault.errno == socket.EAI_AGAIN:
+            detail = f"the name server does not answer for the registry {registry}"
+            raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True) from fault
+        found = []
+    # The engine may take any of the addresses. One answer for all cases hides which private names exist.
+    if not found or not all(map(is_public, found)):
+        raise ExecutorError(
+            Cause.CONFINEMENT,
+            f"this machine pulls for other sites only from public addresses, and {registry} has none; "
+            f"its owner can allow it: DMS_GUEST_REGISTRIES={registry}",
+        )

@@ -1,0 +1,145 @@
+"""Marks on the engine the images that came with a login, so that no site takes them for images pulled by hand.
+
+The records of a home cannot do that alone: another site on the engine and a restored backup do not have them, and the
+engine has an image before its record is written. An image cannot get a label, so a mark is an empty volume with labels.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from docker.auth import resolve_repository_name
+from docker.errors import DockerException
+from docker.utils import parse_repository_tag
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.images.records import listed, repositories_of
+
+PREFIX: Final = "dms-private-image-"
+MARK: Final = f"{LABEL}.private"
+IMAGE, REPOSITORY, BEFORE, UNTIL = (f"{MARK}.{name}" for name in ("image", "repository", "before", "until"))
+# The engine ends a pull as soon as nobody waits for it. After these causes it has ended it by itself.
+ENDING_S: Final = 5.0
+REFUSED: Final = (Cause.IMAGE_MISSING, Cause.IMAGE_UNAUTHORIZED)
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """The mark of one `image`, or of a pull that has not ended in good order.
+
+    The latter covers the images of its `repository` except those that the engine had `before`. It stays at least
+    `until` the pull must have ended.
+    """
+
+    volume: str
+    image: str
+    repository: str
+    before: tuple[str, ...]
+    until: float
+
+    def covers(self, image: Mapping[str, Any]) -> bool:
+        """Say whether the image (the engine's document) may have come with a login."""
+        if self.image:
+            return bool(image["Id"] == self.image)
+        return image["Id"] not in self.before and _is_from(image, self.repository)
+
+
+def cover(engine: Engine, image: Mapping[str, Any]) -> bool:
+    """Say whether a site has pulled the image with a login, or has not finished its pull."""
+    return any(mark.covers(image) for mark in _marks(engine))
+
+
+@contextmanager
+def pulling(engine: Engine, image: str, before: Sequence[Mapping[str, Any]]) -> Iterator[None]:
+    """Cover what a pull brings, until the block ends. `before` are the images of the engine.
+
+    After a failure a mark stays for a moment, because the engine may just be finishing the pull, and then for as long
+    as it covers an image. `forget_unused` removes it.
+    """
+    repository = _canonical(parse_repository_tag(image)[0])
+    known = " ".join(str(item["Id"]) for item in before if _is_from(item, repository))
+
+    def mark(for_s: float) -> str:
+        labels = {REPOSITORY: repository, BEFORE: known, UNTIL: str(time.time() + for_s)}
+        return _create(engine, uuid.uuid4().hex, labels)
+
+    volume = mark(NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s)
+    try:
+        yield
+    except ExecutorError as error:
+        with suppress(ExecutorError):  # without the engine, the first mark stays
+            mark(0 if error.cause in REFUSED else ENDING_S)
+            _remove(engine, volume)
+            forget_unused(engine)
+        raise
+    _remove(engine, volume)
+
+
+def put(engine: Engine, image_id: str) -> None:
+    """Mark an image that its registry gives only to a login."""
+    _create(engine, _name_for(image_id), {IMAGE: image_id})
+
+
+def forget(engine: Engine, image_id: str) -> None:
+    """Remove the mark of an image that the engine does not have any more."""
+    _remove(engine, PREFIX + _name_for(image_id))
+
+
+def forget_unused(engine: Engine) -> None:
+    """Remove the marks that cover no image and belong to no running pull."""
+    now = time.time()
+    if due := [mark for mark in _marks(engine) if mark.until < now]:
+        images = listed(engine)  # after the marks, so that it has the image of each
+        for mark in due:
+            if not any(map(mark.covers, images)):
+                _remove(engine, mark.volume)
+
+
+def _marks(engine: Engine) -> Iterator[Mark]:
+    with engine.errors("looking for the marks of private images"):
+        volumes = engine.client().volumes(filters={"label": MARK})["Volumes"] or ()
+    for volume in volumes:
+        labels = volume["Labels"]
+        yield Mark(
+            volume=volume["Name"],
+            image=labels.get(IMAGE, ""),
+            repository=labels.get(REPOSITORY, ""),
+            before=tuple(labels.get(BEFORE, "").split()),
+            until=float(labels.get(UNTIL, 0)),
+        )
+
+
+def _create(engine: Engine, name: str, labels: dict[str, str]) -> str:
+    with engine.errors("marking a private image"):
+        engine.client().create_volume(PREFIX + name, labels={MARK: "1", **labels})
+    return PREFIX + name
+
+
+def _remove(engine: Engine, volume: str) -> None:
+    # A mark that stays only makes a node ask the registry.
+    with suppress(ExecutorError), engine.errors("removing a mark"):
+        engine.client().remove_volume(volume)
+
+
+def _name_for(image_id: str) -> str:
+    return image_id.rpartition(":")[2]
+
+
+def _is_from(image: Mapping[str, Any], repository: str) -> bool:
+    return repository in map(_canonical, repositories_of(image))
+
+
+def _canonical(repository: str) -> str:
+    """Return one spelling for `postgres` and `docker.io/library/postgres`."""
+    try:
+        registry, path = resolve_repository_name(repository)
+    except DockerException:
+        return repository
+    return f"{registry}/{path.removeprefix('library/')}"

@@ -1,0 +1,69 @@
+"""Builds an image for the site's own work from some programs of this machine, so that it needs no registry."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, TypeVar
+
+from docker.errors import ImageNotFound
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.docker.engine import Engine
+from workers.images import base
+from workers.images.base_files import Layer, libraries
+from workers.network.bridges import locked
+
+Result = TypeVar("Result")
+# Programs for administrators are not on an ordinary user's PATH.
+ADMINISTRATORS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+
+
+def located(name: str) -> Path | None:
+    """Return the file of a program of this machine; None if it is not installed."""
+    found = shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", os.defpath), *ADMINISTRATORS]))
+    return Path(found).resolve() if found else None
+
+
+@dataclass(frozen=True)
+class ProgramImage:
+    """An image with programs in /bin, and their libraries. `needed` names the Debian package of each program.
+
+    The image has the `optional` programs if the machine has them. An engine keeps an image that it has, so another
+    list of programs needs another tag in `reference`.
+    """
+
+    reference: str
+    needed: Mapping[str, str]
+    optional: tuple[str, ...] = ()
+
+    def missing_packages(self) -> list[str]:
+        """Return the packages that the machine lacks for this image."""
+        return sorted({package for name, package in self.needed.items() if located(name) is None})
+
+    def layer(self) -> Layer:
+        """Return the files of the image."""
+        programs = {name: file for name in (*self.needed, *self.optional) if (file := located(name))}
+        layer = Layer()
+        for name, file in programs.items():
+            layer.copy(file, f"bin/{name}")
+        for library in libraries(programs.values()):
+            layer.copy(library)
+        return layer
+
+    def ensure(self, engine: Engine, lock: Path) -> None:
+        """Give the engine the image with today's programs. DockerException says why that is impossible."""
+        with locked(lock):
+            base.demand_same_machine(engine.client(), self.reference)
+            base.brought(engine.client(), self.reference, self.layer(), timeout_s=NUMBERS.docker_timeout_s)
+
+    def using(self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
+        """Do something that creates a container of the image, and build the image if it is missing."""
+        with suppress(ImageNotFound):
+            return work()
+        self.ensure(engine, lock)
+        return work()

@@ -1,0 +1,116 @@
+"""Pulls an image, with progress and cancellation, or builds the reserved image."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from docker.utils import parse_repository_tag
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.images import base as base_image
+from workers.images.exchange import asked
+from workers.images.logins import Login, operators
+from workers.images.rules import Progress, failure
+from workers.network.bridges import locked
+
+
+def obtain(
+    engine: Engine,
+    image: str,
+    *,
+    lock_path: Path,
+    timeout_s: float,
+    progress: Callable[[str], None],
+    cancelled: Callable[[], bool],
+) -> None:
+    """Make sure that the engine has `image`. ExecutorError names the cause, which is `stopped` after a cancellation."""
+    if image.startswith(base_image.REPOSITORY):
+        if image != base_image.REFERENCE:
+            detail = f"image {image} does not exist; the only reserved image is {base_image.REFERENCE}"
+            raise ExecutorError(Cause.IMAGE_MISSING, detail)
+        progress("building the image")
+        with locked(lock_path), engine.errors(f"building {image}", Cause.IMAGE_MISSING):
+            base_image.ensure(engine.client(), timeout_s=timeout_s, reference=image)
+        return
+    progress("image 0 %")
+    pull(engine, image, timeout_s=timeout_s, progress=progress, cancelled=cancelled)
+    progress("image 100 %")
+
+
+def pull(
+    engine: Engine,
+    image: str,
+    *,
+    timeout_s: float,
+    progress: Callable[[str], None],
+    cancelled: Callable[[], bool],
+    retry_s: float = NUMBERS.docker_pull_retry_s,
+    login: Login | None = None,
+    platform: str = "",
+    too_large: Callable[[int], str] = lambda bytes_: "",
+) -> None:
+    """Pull `image` with `login`, by default the operator's login for its registry, and for `platform` if it has one.
+
+    The engine tries a dead registry again for more than a minute. The pull fails after `retry_s` of such tries.
+    `too_large` says why an image of at least so many bytes has no room; the pull then ends.
+    """
+    deadline = time.monotonic() + timeout_s
+    told = (0, time.monotonic())
+    lost_at: float | None = None  # the time since which the engine only waits for the registry
+    repository, tag = parse_repository_tag(image)
+    login = operators(repository) if login is None else login
+    seen = Progress()
+    known, no_room = 0, ""
+
+    def tell(percent: int) -> None:
+        nonlocal told
+        told = (percent, time.monotonic())
+        progress(f"image {percent} %")
+
+    def stopped() -> bool:
+        now = time.monotonic()
+        if now > told[1] + NUMBERS.docker_progress_s:
+            tell(told[0])  # this renews the lease of the allocation that waits for the image
+        return (
+            bool(no_room)
+            or now > deadline
+            or (lost_at is not None and now > lost_at + retry_s)
+            or cancelled()
+        )
+
+    with engine.errors(f"pulling {image}"):
+        # The engine ends a pull when its requester disconnects, so closing the connection cancels it.
+        for event in asked(
+            engine,
+            "POST",
+            "/images/create",
+            params={"fromImage": repository, "tag": tag or "latest"}
+            | ({"platform": platform} if platform else {}),
+            headers=login.headers,
+            stopped=stopped,
+        ):
+            if "error" in event:
+                status = event.get("status") or (event.get("errorDetail") or {}).get("code") or 0
+                raise failure(image, str(event["error"]), login.fault, status=int(status))
+            percent = seen.feed(event)
+            if seen.least_bytes > known:
+                known = seen.least_bytes
+                no_room = no_room or too_large(known * engine.traits.copies_of_layers)
+            lost_at = (lost_at or time.monotonic()) if seen.retrying else None
+            if percent is not None:
+                tell(percent)
+    if no_room:
+        raise ExecutorError(Cause.START_FAILED, f"image {image} does not fit: {no_room}")
+    if cancelled():
+        raise ExecutorError(Cause.STOPPED, f"cancelled while pulling {image}")
+    if lost_at is not None and time.monotonic() > lost_at + retry_s:
+        detail = f"the registry of {image} has stopped answering: {seen.last}"
+        raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)
+    if time.monotonic() > deadline:
+        last = f"the engine's last message was {seen.last!r}" if seen.last else "the registry did not answer"
+        detail = f"pulling {image} took longer than {timeout_s:g} s; {last}"
+        raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)

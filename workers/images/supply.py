@@ -1,0 +1,110 @@
+"""Gives a request its image: one from a registry, one that the node builds for the owner, or the product's own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from deployments.storage.image.rules import ALWAYS, NEVER, Ran, sources_of
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.order import ExecutionRequest
+from workers.images import records
+from workers.images.access import Private
+from workers.images.base import REPOSITORY
+from workers.images.building.build import Builder
+from workers.images.building.log import BuildLog
+from workers.images.checks import look, ready
+from workers.images.platforms import chosen
+from workers.network.firewall.firewall import Firewall
+
+
+class Images:
+    """The images of one executor. `make_own` brings the product's image, whose name is `own`, up to date."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        firewall: Firewall,
+        home: Path,
+        private: Private,
+        *,
+        own: str,
+        make_own: Callable[[ExecutionRequest], None],
+    ) -> None:
+        self._engine = engine
+        self._private = private
+        self._builder = Builder(engine, firewall, home, private, self._base)
+        self._own = own
+        self._make_own = make_own
+        self._own_checked = False
+
+    def provide(
+        self, request: ExecutionRequest, log: BuildLog, *, prepared: bool = False
+    ) -> tuple[ExecutionRequest, Mapping[str, Any]]:
+        """Return the request with the name of its image, and the engine's document of it; none of the product's own.
+
+        `prepared`: the registry has been asked for this attempt, so it is asked again only if the image is gone.
+        """
+        if request.workload.build:
+            return self._builder.built(request, log)
+        name = request.workload.image
+        if name == self._own and not self._own_checked:
+            # This replaces an image that an older release made, or that holds older programs of the machine.
+            self._make_own(request)
+            self._own_checked = True
+        if kept := self._kept(request):
+            moved = (look(self._engine, name) or {}).get("Id") != kept["Id"]
+            request, image = replace(request, image_id=str(kept["Id"]) if moved else ""), kept
+        elif prepared and request.workload.pull_policy == ALWAYS:
+            image = self._allowed(replace(request, workload=replace(request.workload, pull_policy="")))
+        else:
+            image = self._allowed(request)
+        ran = Ran(str(image.get("Id") or ""), sources_of(name, image.get("RepoDigests") or ()))
+        return replace(request, image=ran), image
+
+    def _kept(self, request: ExecutionRequest) -> Mapping[str, Any] | None:
+        """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
+        platform = chosen(self._engine, request.workload)
+        if request.image.image_id and (found := look(self._engine, request.image.image_id, platform)):
+            records.used(self._private.folder(request.image.image_id))
+            return found
+        for source in request.image.sources:
+            policy = NEVER if request.workload.pull_policy == NEVER else ""
+            try:
+                return self._allowed(
+                    replace(request, workload=replace(request.workload, image=source, pull_policy=policy))
+                )
+            except ExecutorError as error:
+                if error.cause not in (
+                    Cause.CONFINEMENT,
+                    Cause.IMAGE_MISSING,
+                    Cause.IMAGE_UNAUTHORIZED,
+                    Cause.REGISTRY_UNREACHABLE,
+                ):
+                    raise
+        return None
+
+    def obtain(self, request: ExecutionRequest) -> None:
+        """Get an image that the engine misses although it was provided."""
+        if request.workload.image.startswith(REPOSITORY):
+            self._make_own(request)
+        else:
+            ready(self._engine, request, self._private)
+
+    def _allowed(self, request: ExecutionRequest) -> Mapping[str, Any]:
+        """Return the engine's document of an image that the owner may use; nothing for the product's own."""
+        name = request.workload.image
+        # Some engines find an image by its digest alone, whatever the name before it is.
+        own = name.startswith(REPOSITORY) and "@" not in name
+        return {} if own else ready(self._engine, request, self._private)
+
+    def _base(self, request: ExecutionRequest) -> Mapping[str, Any]:
+        """Return the engine's document of an image on which a build rests."""
+        if usable := self._allowed(request):
+            return usable
+        self._make_own(request)
+        with self._engine.errors("looking for the image"):
+            return dict(self._engine.client().inspect_image(request.workload.image))  # type: ignore[no-untyped-call]

@@ -1,0 +1,140 @@
+"""Applies the owner's rules to running deployments, proves the firewall from time to time, and stores the result."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final
+
+from django.conf import settings
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from deployments.access.firewall.selectors import running_on
+from node.firewall.rules.egress import Proof
+from node.firewall.rules.standing import Standing, State
+from node.firewall.selectors import standing_of
+from node.firewall.services import EVENT, record
+from node.machine.services.hardware import node_event
+from node.models import Node
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.registry import executors
+
+if TYPE_CHECKING:
+    from workers.executors.docker.executor import DockerExecutor
+
+logger = logging.getLogger(__name__)
+
+# One failure may be an engine that is busy or just starting.
+FAILURES_MOST: Final = 2
+# Starts do not repeat a failed proof that is younger.
+FRESH_S: Final = 10.0
+TAMPERED: Final = (
+    "another program has removed or changed the firewall's table, and the node has loaded it again; "
+    "after `nft flush ruleset` the container engine needs a restart"
+)
+STOPPED: Final = "the node has stopped it, because its firewall cannot be loaded"
+NOT_LOADED_HINT: Final = "The node tries again every few seconds."
+
+
+class FirewallWatch:
+    """Looks after the firewall of one node, and remembers its last proof."""
+
+    def __init__(self, executor: DockerExecutor, clock: Callable[[], float] = time.monotonic) -> None:
+        self._executor = executor
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._proof: Proof | None = None
+        self._proved_at = 0.0
+        self._due = 0.0  # the time of the next proof
+        self._quiet_until = 0.0  # the timeline hears of no further tampering before
+        self._failures = 0
+
+    def turn(self, node: Node) -> None:
+        """Look once."""
+        with self._lock:
+            if not settings.FIREWALL:
+                record(node, Proof(False))
+                if not self._executor.firewall.in_use:
+                    return
+            try:
+                proof = self._looked(node)
+            except ExecutorError as error:
+                logger.debug("looking at the firewall: %s", error.detail)
+                self._due = 0.0  # the machine may be another one when its engine is back
+                if _stored(node).state in (State.HOLDS, State.FAILS):
+                    return  # the last proof stands, and no guest starts meanwhile
+                proof = Proof(False, error.detail, NOT_LOADED_HINT)
+            record(node, proof)
+
+    def demand_proof(self, node: Node) -> None:
+        """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first."""
+        if _stored(node).state is State.HOLDS:
+            return
+        with self._lock:  # a proof that runs is the one that counts
+            if _stored(node).state is not State.HOLDS and self._clock() >= self._proved_at + FRESH_S:
+                self._due = 0.0
+        self.turn(node)
+        if _stored(node).state is not State.HOLDS:
+            # The cause is the owner's business: it would tell a guest where the machine is weak.
+            detail = (
+                f"the firewall of this node does not hold; {DMS} doctor on {node.name} tells its owner why"
+            )
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True)
+
+    def _looked(self, node: Node) -> Proof:
+        firewall = self._executor.firewall
+        try:
+            sight = firewall.look(partial(running_on, node))
+        except ExecutorError as error:
+            self._failures += error.cause is not Cause.ENGINE_UNREACHABLE
+            if error.cause is Cause.ENGINE_UNREACHABLE or self._failures < FAILURES_MOST:
+                raise
+            self._stop_guests(node, error.detail)
+            self._due = 0.0
+            return Proof(False, error.detail, NOT_LOADED_HINT)
+        self._failures = 0
+        if sight.tampered and self._clock() >= self._quiet_until:
+            node_event(node, EVENT, TAMPERED)
+            self._due, self._quiet_until = 0.0, self._clock() + NUMBERS.firewall_retry_s
+        if not settings.FIREWALL:
+            return Proof(False)
+        if self._proof is None or self._clock() >= self._due:
+            self._proof = firewall.prove()
+            pause_s = NUMBERS.firewall_proof_s if self._proof.holds else NUMBERS.firewall_retry_s
+            self._proved_at = self._clock()
+            self._due = self._proved_at + pause_s
+        return replace(self._proof, uncovered=sight.uncovered)
+
+    def _stop_guests(self, node: Node, why: str) -> None:
+        def kill(execution_id: str) -> None:
+            with suppress(ExecutorError):  # then it is killed without a cause
+                self._executor.kill(execution_id, Cause.KILLED, STOPPED)
+
+        if count := self._executor.firewall.stop_guests(kill):
+            node_event(node, EVENT, f"{why}; containers stopped because of this: {count}")
+
+
+def _stored(node: Node) -> Standing:
+    node.refresh_from_db(fields=["firewall"])
+    return standing_of(node)
+
+
+@cache
+def watch(node_did: str) -> FirewallWatch | None:
+    """Return the watch of this process; None for a node without containers."""
+    from workers.executors.docker.executor import DockerExecutor
+
+    found = executors(node_did).get("docker")
+    return FirewallWatch(found) if isinstance(found, DockerExecutor) else None
+
+
+def demand_proof(node: Node) -> None:
+    """Raise ExecutorError unless the node's firewall holds."""
+    if found := watch(node.identity.did):
+        found.demand_proof(node)

@@ -1,0 +1,182 @@
+"""The watchdog: a shell in the engine's own network namespace, which loads the node's table and puts it back.
+
+It runs in a container whose only right is NET_ADMIN, so the site needs no root. It lasts as long as the table: a
+command to it takes milliseconds, and it guards the table also while the site is down.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import uuid
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from docker.errors import NotFound
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.limits import without
+from workers.executors.docker.rules.rights import ALL, NO_NEW
+from workers.images.programs import ProgramImage
+from workers.network.firewall import lines, rules
+
+IMAGE: Final = ProgramImage(
+    "dms.local/firewall:1",
+    {"nft": "nftables", "ip": "iproute2", "sh": "dash", "sleep": "coreutils", "cat": "coreutils"},
+)
+KIND: Final = "firewall"
+RAM_BYTES: Final = 128 << 20
+MARK: Final = "/dev/shm/tampered"
+LISTINGS: Final = "ip -o -4 address && ip -o -4 route && { cat /etc/resolv.conf || :; }"
+# The loop of the rules before ends first, or it would take the new table for a damaged one.
+# `learn` trusts no listing without rules: another program may empty the table right after a load.
+LOAD: Final = """
+put() {{ printf %s "$1" | nft -f -; }}
+show() {{ nft --stateless list table inet {table}; }}
+learn() {{ listed=$(show); case $listed in *"goto guest"*) ;; *) listed= ;; esac; }}
+keep() {{
+    listed=; [ $1 != 0 ] || learn
+    while sleep {every_s}; do
+        [ -n "$listed" ] && [ "$(show)" = "$listed" ] || {{ echo >{mark}; put "$kept" && learn; }}
+    done
+}}
+[ -z "$loop" ] || kill $loop
+new={first}; put "$new" 2>/dev/null || {{ new={second}; put "$new"; }}
+code=$?; loop=
+[ $code != 0 ] || kept=$new
+[ -z "$kept" ] || {{ keep $code >/dev/null 2>&1 & loop=$!; }}
+[ $code = 0 ]"""
+
+
+class Refused(ExecutorError):
+    """The watchdog answers, and a command has failed."""
+
+
+def document(engine: Engine, node_did: str, image: str, command: list[str], **host: object) -> dict[str, Any]:
+    """Return the engine's document of a container of the firewall, which has no rights but those in `host`."""
+    engine.client()
+    # A sandbox such as gVisor has a network stack of its own.
+    runtime = {"Runtime": "runc"} if engine.runtimes[:1] == ("runsc",) else {}
+    rights = {"CapDrop": [ALL], "SecurityOpt": [NO_NEW], "ReadonlyRootfs": True}
+    made = {
+        "Image": image,
+        "Cmd": command,
+        "StopSignal": "SIGKILL",
+        "Labels": {f"{LABEL}.node": node_did, EXECUTOR: KIND},
+        "HostConfig": {"Memory": RAM_BYTES, **rights, **runtime, **host},
+    }
+    return without(made, engine.lacks)
+
+
+class Watchdog:
+    """The watchdog of one node. Its callers take turns, and turn the SDK's exceptions into their own."""
+
+    def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
+        self._engine = engine
+        self._node_did = node_did
+        self._image_lock = home / "run" / "base-image.lock"
+        self._pipes = home / "run" / "firewall-pipes"
+        self._name = container_name(node_did, KIND)
+
+    def shift(self) -> str:
+        """Return what tells this run of the watchdog from all others; "" if it does not run.
+
+        A restart of the machine takes the table, and ends the shift.
+        """
+        with suppress(NotFound):
+            found = self._engine.client().inspect_container(self._name)
+            if found["State"].get("Running"):
+                return f"{found['Id']} {found['State']['StartedAt']}"
+        return ""
+
+    def on_duty(self) -> str:
+        """Start the watchdog unless it runs, and return its shift."""
+        if shift := self.shift():
+            return shift
+        self._remove()
+        if missing := IMAGE.missing_packages():
+            raise Refused(Cause.START_FAILED, f"this machine lacks the package {' and '.join(missing)}")
+        client = self._engine.client()
+        host = {"NetworkMode": "host", "CapAdd": ["NET_ADMIN"], "LogConfig": {"Type": "none"}}
+        made = document(self._engine, self._node_did, IMAGE.reference, ["sh"], **host)
+        made = (
+            lines.with_pipes(made, self._pipes) if self._engine.traits.podman else made | {"OpenStdin": True}
+        )
+        IMAGE.ensure(self._engine, self._image_lock)
+        client.start(client.create_container_from_config(made, name=self._name)["Id"])  # type: ignore[no-untyped-call]
+        return self.shift()
+
+    def listings(self) -> str:
+        """Return the addresses, routes and name servers of the engine's machine."""
+        return self._ask(LISTINGS)
+
+    def load(self, ruleset: str, otherwise: str) -> None:
+        """Load the rules, or the others if the kernel refuses them, and keep them loaded."""
+        self._ask(
+            LOAD.format(
+                table=rules.table_of(self._node_did),
+                every_s=NUMBERS.firewall_keep_s,
+                mark=MARK,
+                first=shlex.quote(ruleset),
+                second=shlex.quote(otherwise),
+            )
+        )
+
+    def unlatch(self, bridges: Iterable[rules.Guarded]) -> None:
+        """Give bridges their gateway addresses. A bridge may have gone meanwhile."""
+        commands = (["ip", "address", "replace", one.gateway, "dev", one.interface] for one in bridges)
+        if script := "\n".join(map(shlex.join, commands)):
+            self._ask(f"{script}\n:")
+
+    def saw_tampering(self) -> bool:
+        """Say whether another program has removed or changed the table since the last call."""
+        return bool(self._ask(f"[ ! -s {MARK} ] || echo yes; : >{MARK}").strip())
+
+    def counted(self) -> int:
+        """Return the packets that the table has refused to the proof's bridge since it was loaded."""
+        listed = self._ask(f"nft list counter inet {rules.table_of(self._node_did)} {rules.COUNTER}")
+        return sum(map(int, re.findall(r"packets (\d+)", listed)))
+
+    def dismiss(self) -> None:
+        """Remove the table, and then the watchdog."""
+        removal = shlex.quote(rules.removal(self._node_did))
+        with suppress(Refused):  # then this machine has never had the table
+            self.on_duty()
+            self._ask(f'[ -z "$loop" ] || kill $loop; loop=; printf %s {removal} | nft -f -')
+        self._remove()
+
+    def _remove(self) -> None:
+        with suppress(NotFound):
+            self._engine.client().remove_container(self._name, force=True)
+
+    def _ask(self, script: str) -> str:
+        """Run a script in the watchdog's shell, and return its output."""
+        token = uuid.uuid4().hex
+        # The shell may still print the answer to a caller that was killed.
+        answer = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)
+        asked = f"\necho '<{token}'; {{ {script}\n}} </dev/null 2>&1; printf '\\n{token}>%s\\n' $?\n"
+        if self._engine.traits.podman:
+            line = lines.through_pipes(self._pipes, asked.encode())
+        else:
+            line = lines.through_engine(self._engine, self._name, asked.encode())
+        said, found = b"", None
+        with closing(line), suppress(OSError):
+            for data in line:
+                said += data
+                if found := answer.search(said):
+                    break
+        if found is None:
+            self._remove()  # half a script of a killed caller blocks the shell; the table stays
+            raise ExecutorError(Cause.START_FAILED, "its container does not answer", transient=True)
+        output = found[1].decode(errors="replace")
+        if int(found[2]):
+            reason = output.strip().partition("\n")[0].rpartition("Error: ")[2]
+            raise Refused(
+                Cause.START_FAILED, f"the kernel refuses the rules: {reason or 'it gives no reason'}"
+            )
+        return output

@@ -1,0 +1,129 @@
+"""Makes this node's part of a deployment's private network what its row says, and stores the node's report.
+
+Whoever changes the row or the names on this node calls `follow`. The sweep mends routers, and reads their links.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from ipaddress import IPv4Address
+from typing import Final
+
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.access.firewall.selectors import egress_of
+from deployments.access.subnet.rules.wire import Plan, Report, Way
+from deployments.access.subnet.services import reported
+from deployments.lifecycle.version.selectors import readable
+from deployments.models import Router
+from deployments.placement.bids.services.bid_terms import hosts_of
+from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
+from deployments.spec.ensemble.workload.networks import Network
+from node.models import Node
+from node.selectors import local_ids
+from workers.executors.base import Executor, ExecutorError, Membership
+from workers.executors.registry import executors
+from workers.network.bridges import locked
+from workers.probes.network import own_address, routed_address
+
+logger = logging.getLogger(__name__)
+# It looks after the networks of virtual machines, too.
+EXECUTOR: Final = "docker"
+
+
+def deployments_here() -> list[str]:
+    """Return the deployments of whose networks this node is a member, or still has a part."""
+    wanted = Router.objects.filter(node=local_ids()[0]).values_list("deployment", flat=True)
+    return sorted({*wanted, *_executor().joined()})
+
+
+def follow(deployment_id: str) -> None:
+    """Report the changed names of a deployment at once, so that they arrive before the news that an instance is up."""
+    if Router.objects.filter(deployment=deployment_id, node=local_ids()[0]).exists():
+        try:
+            keep(deployment_id)
+        except OSError as error:  # a full disk must not prevent the stop that may free it
+            logger.warning("the private network of %s: %s; trying again later", deployment_id, error)
+
+
+def keep(deployment_id: str) -> bool:
+    """Join or leave the network of a deployment. Return whether a start may be waiting for the node's next report."""
+    node_id, asked = local_ids()[0], time.monotonic()
+    # Rows are read and reports stored in turn, or an older one could undo a newer one. Deployments share 16 locks.
+    with locked(settings.DMS_HOME.path("run", f"subnet-report-{deployment_id[:1]}.lock")):
+        last, begun, awaited = _TURNS.get(deployment_id[:1], ("", 0.0, False))
+        if last == deployment_id and begun > asked:
+            return awaited  # many instances start at once, and one turn has seen them all
+        begun = time.monotonic()
+        rows = Router.objects.filter(
+            deployment=deployment_id, node=node_id, deployment__status__in=UNFINISHED
+        )
+        try:
+            awaited = _carry_out(deployment_id, rows.select_related("deployment", "node").first())
+        except ExecutorError as error:
+            logger.warning("the private network of %s: %s; trying again later", deployment_id, error.detail)
+            return False
+        _TURNS[deployment_id[:1]] = deployment_id, begun, awaited
+        return awaited
+
+
+# The last turn under each lock: its deployment, when it began, and its result.
+_TURNS: dict[str, tuple[str, float, bool]] = {}
+
+
+def _carry_out(deployment_id: str, router: Router | None) -> bool:
+    executor = _executor()
+    if router is None:
+        if deployment_id in executor.joined():
+            executor.leave(deployment_id)
+        return False
+    deployment, plan = router.deployment, router.planned
+    wish = Membership(
+        deployment_id=deployment_id,
+        member_id=router.node.peer_id,
+        plan=plan,
+        networks=tuple(dict.fromkeys(_networks(router))),
+        hosts=tuple(dict.fromkeys(_hosts(router.node))),
+        guest=bool(deployment.site),
+        egress=egress_of(deployment, router.node),
+    )
+    report = executor.join(wish)
+    reported(deployment_id, router.node_id, report)
+    young = timezone.now() - router.changed_at < timedelta(seconds=NUMBERS.subnet_eager_s)
+    return young and _lacks_link(plan, report)
+
+
+def _executor() -> Executor:
+    return executors(local_ids()[1])[EXECUTOR]
+
+
+def _networks(router: Router) -> Iterator[Network]:
+    """Yield the networks of the deployment's ensemble, and those of its older instances on this node."""
+    deployment = router.deployment
+    ensemble = readable(deployment.version_id)
+    here = deployment.instances.filter(node=router.node_id).exclude(status__in=ALLOCATION_TERMINAL)
+    older = (one.declared for one in here.exclude(version=deployment.version_id))
+    for spec in (*(ensemble.allocations.values() if ensemble else ()), *older):
+        yield from (place.network for place in spec.workload.attachments)
+
+
+def _hosts(node: Node) -> Iterator[IPv4Address]:
+    """Yield the addresses at which other machines may reach this one: those that it names, and the one it has."""
+    for host in filter(None, (hosts_of([node])[node.pk], own_address(), routed_address())):
+        with suppress(OSError, UnicodeError):
+            if not (address := IPv4Address(socket.gethostbyname(host))).is_loopback:
+                yield address
+
+
+def _lacks_link(plan: Plan, report: Report) -> bool:
+    """Say whether the node has no way yet to another machine that has a router."""
+    linked = {one.to for one in report.links if one.way is not Way.NONE}
+    others = {one.id for one in plan.members if one.public_key and not one.via} - {report.member}
+    return bool(report.public_key and others - linked)

@@ -1,0 +1,331 @@
+"""Makes the names of a deployment lead where its layout says, and takes a leaving container out of service."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.lifecycle.allocation.rules.names import Balancer, Layout, Naming
+from deployments.lifecycle.allocation.rules.readiness import open_ports
+from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.workload.networks import Attachment, Network
+from deployments.spec.ensemble.workload.options import HOST
+from workers.executors.base import LABEL, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules import state
+from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.endpoint import KEY, Endpoint, names_in
+from workers.executors.docker.terminal import is_in
+from workers.executors.order import ExecutionRequest
+from workers.network.bridges import Networks
+from workers.network.names.balancers import Balancers
+from workers.network.names.endpoints import BALANCER, Endpoints, Listed, holder_of
+from workers.network.names.pools import AddressPool, Entry
+from workers.network.names.routes import name_servers
+from workers.network.names.separate import Bridge, Bridges
+from workers.network.names.tool import Failed, Step, Tool
+
+logger = logging.getLogger(__name__)
+SOCKETS: Final = ("tcp", "tcp6", "udp", "udp6")
+# The engine asks at most three name servers.
+FALLBACKS_MAX: Final = 2
+# The key of neighbours without an endpoint here: those on other machines, or at an address of the engine's choice.
+ELSEWHERE: Final = " elsewhere"
+OWN_SERVERS: Final = "it has name servers of its own, so it does not find the names on other machines"
+
+
+@dataclass(frozen=True, slots=True)
+class Inheritance:
+    """The `former` addresses of some names in one network, which no running container has, and their `heir`."""
+
+    heir: Entry
+    former: list[str]
+
+
+class Keeper:
+    """The names and load balancers of one node. Its callers take turns for each deployment."""
+
+    def __init__(
+        self, engine: Engine, networks: Networks, node_did: str, home: Path, *, bind_address: str
+    ) -> None:
+        self._engine = engine
+        self._bridges = Bridges(engine, networks, node_did)
+        self._node_did = node_did
+        self._endpoints = Endpoints(engine, home)
+        self._tool = Tool(engine, node_did, home / "run" / "base-image.lock")
+        self._balancers = Balancers(engine, self._endpoints, self._tool, node_did, bind_address)
+        self._redirected: dict[str, set[str]] = {}  # the containers of each deployment
+
+    def admit(self, request: ExecutionRequest) -> None:
+        """Raise ExecutorError if the execution is certain not to get one of its networks."""
+        networks = (place.network for place in request.workload.attachments)
+        self._bridges.admit(
+            request.network_of or request.deployment_id, networks, guest=request.of_other_site
+        )
+
+    def endpoint(self, request: ExecutionRequest) -> Endpoint:
+        """Return the place of an execution in its networks, which are made if need be."""
+        naming, deployment_id = None if request.network_of else request.naming, request.deployment_id
+        places = request.workload.attachments
+        # Chosen subnets come first, or a network with any subnet could take their addresses.
+        for network in dict.fromkeys(place.network for place in request.chosen):
+            with suppress(ExecutorError):  # its members hear the reason
+                self._bridge(request, network)
+        lacking = self._tool.lacking(deployment_id) if naming and naming.balanced else ""
+        first, *others = (self._endpoint(request, place, None if lacking else naming) for place in places)
+        endpoint = self._with_servers(request, replace(first, others=tuple(others)))
+        if not lacking:
+            return replace(endpoint, publishes=not (naming and naming.balanced))
+        # Each copy answers to the names itself, and the first one has the ports.
+        public = {port.public for port in request.ports}
+        copies = (
+            one for one in self._running(deployment_id).values() if holder_of(one) != request.allocation_id
+        )
+        taken = any(port.get("PublicPort") in public for one in copies for port in one["Ports"] or ())
+        return replace(
+            endpoint,
+            publishes=not taken,
+            notes=(*endpoint.notes, f"it has no load balancer, because {lacking}"),
+        )
+
+    def _with_servers(self, request: ExecutionRequest, endpoint: Endpoint) -> Endpoint:
+        """Let a container ask the router for names, if its deployment has one here."""
+        deployment_id = request.network_of or request.deployment_id
+        if not self._is_spread(deployment_id):
+            return endpoint
+        if request.workload.dns:
+            return replace(endpoint, notes=(OWN_SERVERS,))
+        bridges = (
+            self._bridges.named(deployment_id, one.network.key) for one in request.workload.attachments
+        )
+        router = next(filter(None, map(self._endpoints.router_in, bridges)), "")
+        # The machine's own servers answer while the router is away, and when it has gone.
+        own = [str(one) for one in name_servers() if not one.is_loopback] if self._engine.is_local else []
+        return replace(endpoint, servers=(router, *own[:FALLBACKS_MAX])) if router else endpoint
+
+    def _is_spread(self, deployment_id: str) -> bool:
+        return self._endpoints.parts.of(deployment_id) is not None
+
+    def _neighbours(self, deployment_id: str, running: Mapping[str, Listed]) -> list[tuple[str, float]]:
+        """Return the key of the names and the time of the start of all who may have resolved a name."""
+        part = self._endpoints.parts.of(deployment_id)
+        here = [(one["Labels"].get(KEY, ELSEWHERE), one["Created"]) for one in running.values()]
+        return [*here, (ELSEWHERE, part.since)] if part else here
+
+    def _bridge(self, request: ExecutionRequest, network: Network) -> Bridge:
+        deployment_id = request.network_of or request.deployment_id
+        return self._ensure(deployment_id, network, guest=request.of_other_site)
+
+    def _ensure(self, deployment_id: str, network: Network, *, guest: bool) -> Bridge:
+        place = self._endpoints.parts.place(deployment_id, network.key)
+        return self._bridges.ensure(
+            deployment_id, network, guest=guest, planned=place.subnet if place else None
+        )
+
+    def _endpoint(self, request: ExecutionRequest, place: Attachment, naming: Naming | None) -> Endpoint:
+        """Return its place in one network. Without a `naming` it has all its names at once."""
+        bridge = self._bridge(request, place.network)
+        if naming:
+            wish = Endpoint(naming.names_in(place), place.address, naming.key)
+        else:
+            wish = Endpoint((*names_in(request), *place.aliases), place.address, network=bridge.name)
+            # A router must know beforehand which addresses belong to one container.
+            several = len(request.workload.attachments) > 1 and self._is_spread(bridge.deployment_id)
+            if not place.network.subnet and not several:
+                return wish  # the engine has addresses of its own there
+        return self._endpoints.take(
+            bridge,
+            wish,
+            holder=request.allocation_id,
+            container=container_name(self._node_did, request.execution_id),
+            fixed=[one.address for one in request.chosen if one.address and one.network == place.network],
+        )
+
+    def gap(self, request: ExecutionRequest) -> str:
+        """Return why this machine cannot pass the names of a running container to its successor, or ""."""
+        naming, deployment_id = request.naming, request.deployment_id
+        if naming is None:
+            return ""
+        with self._engine.errors("looking at the deployment's network"):
+            running = self._running(deployment_id)
+            alone = len(self._neighbours(deployment_id, running)) < 2
+            if (naming.balanced or not alone) and self._tool.lacking(deployment_id):
+                return "this machine cannot pass a name on to another container"
+            pool = self._endpoints.pool(self._bridges.named(deployment_id, ""))
+        if alone or pool.range or naming.balanced or all(place.network.key for place in naming.places):
+            return ""
+        return "its network has no fixed addresses until the deployment has been stopped once"
+
+    def arrange(self, deployment_id: str, layout: Layout) -> None:
+        """Make the load balancers, the names and the former addresses of the names what the layout says."""
+        with self._engine.errors("arranging the deployment's names"):
+            faults = self._have_balancers(deployment_id, layout)
+            running = self._running(deployment_id)
+            for balancer in (balancer for balancer in layout.balancers if balancer.id in running):
+                network = self._bridges.named(deployment_id, balancer.network.key).name
+                targets = (state.addresses(running[key]) for key in balancer.targets if key in running)
+                self._balancers.point(
+                    running[balancer.id]["Id"], sorted(one[network] for one in targets if network in one)
+                )
+            part = self._endpoints.parts.of(deployment_id)
+            bridges = self._bridges.tidy(deployment_id, {*layout.networks, *(part.places if part else ())})
+            neighbours = self._neighbours(deployment_id, running)
+            pages = {bridge: self._give_names(bridge, layout, running) for bridge in bridges}
+            heirs: dict[str, dict[Bridge, Inheritance]] = {}
+            for bridge, pool in pages.items():
+                for one in _inheritances(pool, running, neighbours):
+                    heirs.setdefault(one.heir.holder, {})[bridge] = one
+            for holder, inherited in heirs.items():
+                self._inherit(deployment_id, running[holder], inherited)
+            for holder in layout.redirects.keys() & running.keys() if part or not layout.alone else ():
+                self._redirect(deployment_id, running[holder]["Id"], layout.redirects[holder])
+        if faults:
+            raise faults[0]
+
+    def _redirect(self, deployment_id: str, container: str, ports: Sequence[PortBinding]) -> None:
+        """Let a container answer at its public ports, too. Each attempt of such an allocation has a new container."""
+        done = self._redirected.setdefault(deployment_id, set())
+        if container in done or self._tool.lacking(deployment_id):
+            return
+        pairs = [(one.protocol, one.public, one.private) for one in ports]
+        try:
+            self._tool.beside(deployment_id, container, ("redirect", pairs))
+        except Failed as fault:  # the private ports work, so this must not hold up a take-over
+            logger.warning("redirecting the public ports of %s: %s", deployment_id, fault.detail)
+        done.add(container)
+
+    def _give_names(self, bridge: Bridge, layout: Layout, running: Mapping[str, Listed]) -> AddressPool:
+        """Give the containers in a network the names that were withheld. Return the addresses that still matter."""
+        names = layout.names_in(bridge.key)
+        for entry in self._endpoints.pool(bridge).entries if running else ():
+            if entry.named_at is None and entry.holder in names and entry.holder in running:
+                self._endpoints.name(bridge, entry, running[entry.holder]["Id"], names[entry.holder])
+        with self._endpoints.pools.changing(bridge.pool) as pool:
+            started = self._neighbours(bridge.deployment_id, running)
+            pool.prune({*layout.live, *running}, started, time.time())
+        return pool
+
+    def _have_balancers(self, deployment_id: str, layout: Layout) -> list[ExecutorError]:
+        """Have the load balancers of the layout and no others. Return the faults of those that do not start."""
+        missing, faults = {balancer.id: balancer for balancer in layout.balancers}, []
+        for one in (one for one in self._listed(deployment_id) if BALANCER in one["Labels"]):
+            if self._balancers.fits(one, missing.get(holder_of(one))):
+                del missing[holder_of(one)]
+            else:
+                self._balancers.remove(one["Id"])
+        for balancer in missing.values() if missing and not self._tool.lacking(deployment_id) else ():
+            if balancer.network.subnet and not balancer.targets:
+                continue  # an instance makes that network, and tells which of its addresses are fixed
+            try:
+                self._balancers.create(self._bridge_of(deployment_id, balancer), balancer)
+            except ExecutorError as fault:
+                faults.append(fault)
+        return faults
+
+    def _bridge_of(self, deployment_id: str, balancer: Balancer) -> Bridge:
+        if balancer.network.subnet:
+            return self._bridges.named(deployment_id, balancer.network.key)
+        return self._ensure(deployment_id, balancer.network, guest=True)
+
+    def _inherit(
+        self, deployment_id: str, container: Listed, inherited: Mapping[Bridge, Inheritance]
+    ) -> None:
+        """Let a container answer to the former addresses of its names, in all its networks at once."""
+        own = {address: one.heir.address for one in inherited.values() for address in one.former}
+        told = " ".join([*container["Names"], container["Id"], *own]) if own else ""
+        if all(one.heir.told == told for one in inherited.values()) or self._tool.lacking(deployment_id):
+            return
+        steps = ("accept", own), ("announce", list(own))
+        if BALANCER in container["Labels"]:
+            self._tool.inside(container["Id"], steps[1])
+        else:
+            self._tool.beside(deployment_id, container["Id"], *steps)
+        for bridge, one in inherited.items():
+            with self._endpoints.pools.changing(bridge.pool) as pool:
+                for entry in pool.named(one.heir.key):
+                    entry.told = told if entry.address == one.heir.address else ""
+
+    def drain(self, document: Mapping[str, Any], within_s: float, alive: Callable[[], None]) -> None:
+        """Pass the new connections of an inspected container to its heir, and wait until the open ones are idle."""
+        labels = document["Config"]["Labels"]
+        deployment_id, holder = labels[f"{LABEL}.deployment"], labels[f"{LABEL}.allocation"]
+        least_s = min(within_s, NUMBERS.allocation_drain_quiet_s)
+        if self.listening(document) == frozenset():
+            return
+        if self._tool.lacking(deployment_id) or document["HostConfig"]["NetworkMode"] == HOST:
+            time.sleep(least_s)
+            return
+        with self._engine.errors("passing its connections on"):
+            heirs = self._prepare_heirs(deployment_id, holder)
+        steps: list[Step] = [("relay", heirs)] if heirs else []
+        steps.append(("drain", least_s, NUMBERS.allocation_drain_quiet_s, within_s))
+        self._tool.beside(deployment_id, document["Id"], *steps, alive=alive)
+
+    def _prepare_heirs(self, deployment_id: str, holder: str) -> dict[str, str]:
+        """Let the heirs of a leaving instance accept its addresses. Return the heir's address for each of them."""
+        running, by_heir = self._running(deployment_id), dict[str, dict[str, str]]()
+        for bridge in self._bridges.of(deployment_id):
+            own = (pool := self._endpoints.pools.read(bridge.pool)).of(holder)
+            named = pool.named(own.key) if own and own.named_at is not None else []
+            heirs = [entry for entry in named if entry.holder in running and entry is not own]
+            if heirs and _has_neighbours((heir := heirs[-1]).key, self._neighbours(deployment_id, running)):
+                passed = {entry.address: heir.address for entry in named if entry is not heir}
+                by_heir.setdefault(heir.holder, {}).update(passed)
+        for heir_id, passed in by_heir.items():
+            if BALANCER not in running[heir_id]["Labels"]:
+                self._tool.beside(deployment_id, running[heir_id]["Id"], ("accept", passed))
+        return {address: target for passed in by_heir.values() for address, target in passed.items()}
+
+    def listening(self, document: Mapping[str, Any]) -> frozenset[str] | None:
+        """Return the ports at which others can reach an inspected container; None if that cannot be found out."""
+        pid, deployment_id = (
+            int(document["State"].get("Pid") or 0),
+            document["Config"]["Labels"][f"{LABEL}.deployment"],
+        )
+        if self._engine.runtimes[:1] == ("runsc",):
+            return None  # gVisor has a network stack of its own
+        if is_in(pid, document["Id"]):
+            with suppress(OSError):
+                files = (Path(f"/proc/{pid}/net/{name}") for name in SOCKETS)
+                return open_ports("".join(file.read_text() for file in files if file.exists()))
+        if self._tool.lacking(deployment_id):
+            return None
+        shown = ("show", [f"/proc/net/{name}" for name in SOCKETS])
+        return open_ports(self._tool.beside(deployment_id, document["Id"], shown))
+
+    def clear(self, deployment_id: str) -> None:
+        """Remove the load balancers and the networks of an ended deployment, and then forget its addresses."""
+        with self._engine.errors("removing the deployment's load balancers"):
+            self._have_balancers(deployment_id, Layout())
+        self._bridges.remove(deployment_id)
+        self._endpoints.pools.drop(deployment_id)
+        self._redirected.pop(deployment_id, None)
+
+    def _listed(self, deployment_id: str) -> list[Listed]:
+        marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}"]
+        return list(self._engine.client().containers(all=True, filters={"label": marks}))
+
+    def _running(self, deployment_id: str) -> dict[str, Listed]:
+        found = self._listed(deployment_id)
+        return {holder_of(one): one for one in found if one["State"] == "running" and holder_of(one)}
+
+
+def _inheritances(
+    pool: AddressPool, running: Mapping[str, Listed], neighbours: Sequence[tuple[str, float]]
+) -> Iterator[Inheritance]:
+    """Yield one running container for each set of names. While several have them, the earlier heir stays it."""
+    for key in sorted({entry.key for entry in pool.entries}):
+        named = [entry for entry in pool.named(key) if entry.holder in running]
+        heir = next((entry for entry in named if entry.told or len(named) == 1), None)
+        if heir is not None and _has_neighbours(key, neighbours):
+            yield Inheritance(heir, [entry.address for entry in pool.named(key) if entry not in named])
+
+
+def _has_neighbours(key: str, neighbours: Sequence[tuple[str, float]]) -> bool:
+    return any(other != key for other, _ in neighbours)

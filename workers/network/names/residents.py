@@ -1,0 +1,111 @@
+"""Reads from the engine which containers are in the networks of a deployment, and to which names they answer."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+from typing import Any, Final
+
+from docker.errors import NotFound
+from pydantic import ValidationError
+
+from deployments.access.subnet.rules.wire import DOMAIN, Name
+from workers.executors.base import EXECUTOR, LABEL
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import PASSING
+from workers.executors.docker.rules.endpoint import KEY, RESOLVER
+from workers.network.names.endpoints import Listed
+from workers.network.names.separate import Bridge
+
+# A container that was created holds its address already.
+PRESENT: Final = ("created", "running", "paused", "restarting")
+_INTERNAL: Final = re.compile(rf"(.+)\.{DOMAIN}")
+
+
+@dataclass(frozen=True, slots=True)
+class Resident:
+    """A container of an instance or a load balancer. Its `addresses` are by the keys of the segments.
+
+    `stamp` changes whenever the engine gives it new links. `servers` are the name servers with which it was created.
+    """
+
+    id: str
+    stamp: str
+    running: bool
+    labels: Mapping[str, str]
+    addresses: Mapping[str, IPv4Address]
+    names: tuple[Name, ...] = ()
+    servers: tuple[str, ...] = ()
+
+    @property
+    def attached(self) -> bool:
+        """Whether the node has chosen its addresses. Those that the engine chooses mean nothing on other machines."""
+        return KEY in self.labels
+
+    @property
+    def resolver(self) -> str:
+        """The address of the router that was its name server from the start, or ""."""
+        return self.labels.get(RESOLVER, "")
+
+    @property
+    def looks_up(self) -> bool:
+        """Whether it is a running workload that has not chosen name servers of its own."""
+        workload = f"{LABEL}.allocation" in self.labels and self.labels.get(EXECUTOR) != PASSING
+        return self.running and workload and bool(self.resolver or not self.servers)
+
+
+class Residents:
+    """The residents on one engine. Only a container with new links is inspected again."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._known: dict[str, dict[str, Resident]] = {}  # by deployment and stamp
+
+    def of(self, deployment_id: str, bridges: Sequence[Bridge]) -> list[Resident]:
+        """Return the containers in the bridges, also those of other deployments that have joined them."""
+        filters: dict[str, Any] = {"network": [one.name for one in bridges]}
+        listed = self._engine.client().containers(all=True, filters=filters) if bridges else []
+        known, found = self._known.get(deployment_id, {}), {}
+        for one in listed:
+            if one["State"] in PRESENT and {KEY, f"{LABEL}.allocation"} & {*(one["Labels"] or ())}:
+                stamp = _stamp(one, bridges)
+                with suppress(NotFound):
+                    found[stamp] = known.get(stamp) or self._inspected(one["Id"], stamp, bridges)
+        self._known[deployment_id] = found
+        return list(found.values())
+
+    def forget(self, deployment_id: str) -> None:
+        """Forget the containers of a deployment."""
+        self._known.pop(deployment_id, None)
+
+    def _inspected(self, container: str, stamp: str, bridges: Sequence[Bridge]) -> Resident:
+        document = self._engine.client().inspect_container(container)
+        running, addresses, names = bool(document["State"].get("Running")), {}, list[Name]()
+        for bridge in bridges:
+            end = _ends(document).get(bridge.name) or {}
+            if text := end.get("IPAddress") or (end.get("IPAMConfig") or {}).get("IPv4Address"):
+                addresses[bridge.key] = address = IPv4Address(text)
+                names += _names(bridge.key, end.get("Aliases") or (), address) if running else ()
+        labels, servers = document["Config"]["Labels"], tuple(document["HostConfig"].get("Dns") or ())
+        return Resident(container, stamp, running, labels, addresses, tuple(names), servers)
+
+
+def _ends(document: Listed) -> Mapping[str, Mapping[str, Any]]:
+    return (document.get("NetworkSettings") or {}).get("Networks") or {}
+
+
+def _stamp(listed: Listed, bridges: Sequence[Bridge]) -> str:
+    ends = (_ends(listed).get(one.name) for one in bridges)
+    # Podman has no ids of endpoints, but gives each new one another hardware address.
+    links = (f"{end.get('EndpointID', '')[:12]}/{end.get('MacAddress', '')}" for end in ends if end)
+    return " ".join([listed["Id"][:12], listed["State"], *links])
+
+
+def _names(key: str, aliases: Iterable[str], address: IPv4Address) -> Iterator[Name]:
+    """Yield the names that the node has given. The engine adds aliases of its own, which lack the domain."""
+    for found in filter(None, map(_INTERNAL.fullmatch, aliases)):
+        with suppress(ValidationError):
+            yield Name(segment=key, name=found[1], address=address)

@@ -1,0 +1,69 @@
+"""Judges a subnet that an ensemble has chosen. A bridge takes its addresses away from the whole machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Final
+
+from workers.network.names.subnets import POOL_PREFIX, POOL_VARIABLE, of_machine, own_pool
+
+# Unlike /proc/net/route, it has all tables. A VPN often keeps its routes in one of its own.
+TABLES: Final = Path("/proc/net/fib_trie")
+RESOLVERS: Final = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+# A wider route is a way out, such as the two halves with which a VPN covers the default route.
+WIDEST: Final = 8
+_ADDRESS = r"\d{1,3}(?:\.\d{1,3}){3}"
+_LEAF = re.compile(rf"\|-- ({_ADDRESS})\n((?: +/\d+ .*\n?)+)")
+_SERVER = re.compile(rf"^nameserver\s+({_ADDRESS})\s*$", re.MULTILINE)
+
+
+def routes_in(tables: str) -> list[IPv4Network]:
+    """Return the destinations in the kernel's listing of its routing tables, except for the ways out."""
+    return [
+        IPv4Network((address, int(prefix)), strict=False)
+        for address, routes in _LEAF.findall(tables)
+        for prefix in re.findall(r"/(\d+) ", routes)
+        if int(prefix) >= WIDEST
+    ]
+
+
+def needed_here() -> list[IPv4Network]:
+    """Return the addresses that this machine is known to need: its links, its routes and its name servers."""
+    found = of_machine()
+    with suppress(OSError):
+        found += routes_in(TABLES.read_text())
+    return [*found, *map(IPv4Network, name_servers())]
+
+
+def name_servers() -> list[IPv4Address]:
+    """Return the machine's name servers, and those that its local one asks."""
+    found: list[IPv4Address] = []
+    for file in RESOLVERS:
+        with suppress(OSError, ValueError):
+            found += map(IPv4Address, _SERVER.findall(file.read_text()))
+    return list(dict.fromkeys(found))
+
+
+def captured(
+    subnet: IPv4Network, needed: Iterable[IPv4Network], engines: Iterable[IPv4Network]
+) -> IPv4Network | None:
+    """Return a range of the machine that the subnet overlaps. The routes of the `engines` networks do not count."""
+    bridges = list(engines)
+    return next(
+        (one for one in needed if one.overlaps(subnet) and not any(map(one.subnet_of, bridges))), None
+    )
+
+
+def not_for_guests(subnet: IPv4Network) -> str:
+    """Return why another site may not choose the subnet, or "".
+
+    The machine cannot know which private addresses lie behind its default route. Its owner can.
+    """
+    pool = own_pool()
+    if subnet.subnet_of(pool) and subnet.prefixlen >= POOL_PREFIX:
+        return ""
+    return f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, which is this node's {POOL_VARIABLE}"

@@ -1,0 +1,185 @@
+"""Makes and removes the networks that an ensemble names, beside the usual one of its deployment.
+
+They are never passed on. Their labels say whose they are, so nothing about them is stored.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Network
+from typing import Any
+
+from docker.errors import APIError
+from docker.types import IPAMPool
+
+from deployments.spec.ensemble.workload.networks import Network
+from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.engine import Engine, words
+from workers.network.bridges import NETWORK, RANGE, SUBNET_TAKEN, Networks, network_name
+from workers.network.names import routes
+from workers.network.names.doubles import keep_one
+from workers.network.names.subnets import subnets_of
+
+# The network of a deployment that has just been replaced goes within this time.
+LEAVING_S, LOOK_S = 20.0, 0.25
+Listed = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Bridge:
+    """A network of a deployment with its `name` in the engine. The usual one has no `key`."""
+
+    deployment_id: str
+    key: str
+    name: str
+
+    @property
+    def pool(self) -> str:
+        """The name under which the node keeps its addresses."""
+        return f"{self.deployment_id}.{self.key}" if self.key else self.deployment_id
+
+
+class Bridges:
+    """All networks of the deployments on one node. `networks` keeps the usual ones."""
+
+    def __init__(self, engine: Engine, networks: Networks, node_did: str) -> None:
+        self._engine = engine
+        self._networks = networks
+        self._node_did = node_did
+
+    def named(self, deployment_id: str, key: str) -> Bridge:
+        """Return a network of the deployment, whether it exists or not."""
+        if not key:
+            return Bridge(deployment_id, "", self._networks.name(deployment_id))
+        # The engine finds a network by any part of its name, so the usual one's name must not be a part of this.
+        common = network_name(self._node_did, f"{deployment_id} separate")
+        # The engine leads the default route through the network whose name comes first, as in Compose.
+        return Bridge(deployment_id, key, f"{common}-{key}")
+
+    def of(self, deployment_id: str) -> list[Bridge]:
+        """Return the deployment's usual network, which may not exist, and the others that do."""
+        marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}", NETWORK]
+        keys = {one["Labels"][NETWORK] for one in self._engine.client().networks(filters={"label": marks})}
+        return [self.named(deployment_id, key) for key in ("", *sorted(keys))]
+
+    def ensure(
+        self, deployment_id: str, network: Network, *, guest: bool, planned: IPv4Network | None = None
+    ) -> Bridge:
+        """Return a network of the deployment, which is made if need be. ExecutorError if its subnet is refused.
+
+        A new one without a subnet of the ensemble's choice gets the `planned` one, if that is free.
+        """
+        if not network.key:
+            return Bridge(deployment_id, "", self._networks.ensure(deployment_id, planned))
+        bridge = self.named(deployment_id, network.key)
+        with self._engine.errors(f"making the network {network.name}"):
+            if not keep_one(self._engine.client(), bridge.name):
+                self._make(bridge, network, planned, guest=guest)
+        return bridge
+
+    def admit(self, deployment_id: str, networks: Iterable[Network], *, guest: bool) -> None:
+        """Raise ExecutorError if one of the networks is certain to be refused. Nothing is made.
+
+        Another deployment of this node may still give its subnet up, because the new one may replace it.
+        """
+        with self._engine.errors("looking at the engine's networks"):
+            for network in (one for one in networks if one.subnet):
+                for other in self._in_way(self.named(deployment_id, network.key), network, guest=guest):
+                    whose = self._whose(other)
+                    if not whose or (whose == deployment_id and self._has_containers(other)):
+                        raise self._taken(deployment_id, network, other, guest=guest)
+
+    def tidy(self, deployment_id: str, wanted: Collection[str]) -> list[Bridge]:
+        """Remove the empty networks of earlier versions, whose keys are not `wanted`. Return those that stay."""
+        found = self.of(deployment_id)
+        for bridge in found[1:]:
+            if bridge.key not in wanted and self._networks.is_empty(bridge.name):
+                with suppress(ExecutorError):  # a container has come meanwhile
+                    self._networks.discard(bridge.name)
+                    found.remove(bridge)
+        return found
+
+    def remove(self, deployment_id: str) -> None:
+        """Remove all networks of the deployment. ExecutorError while executions use one."""
+        with self._engine.errors("removing the deployment's networks"):
+            for bridge in self.of(deployment_id)[1:]:
+                self._networks.discard(bridge.name)
+        self._networks.remove(deployment_id)
+
+    def _make(self, bridge: Bridge, network: Network, planned: IPv4Network | None, *, guest: bool) -> None:
+        labels = {f"{LABEL}.deployment": bridge.deployment_id, NETWORK: bridge.key}
+        if not network.subnet:
+            self._networks.add(bridge.name, labels, internal=network.internal, planned=planned)
+            return
+        self._make_room(bridge, network, guest=guest)
+        labels[RANGE] = network.ip_range or network.subnet
+        pool = IPAMPool(network.subnet, network.ip_range or None, network.machine_address)
+        try:
+            self._networks.add(bridge.name, labels, internal=network.internal, pool=pool)
+        except APIError as error:
+            if not any(mark in words(error) for mark in SUBNET_TAKEN):
+                raise
+            raise _refusal(network, "another network on this machine has just taken it") from error
+
+    def _make_room(self, bridge: Bridge, network: Network, *, guest: bool) -> None:
+        """Remove the deployment's own empty networks in the subnet, and wait for those that another is giving up."""
+        until = time.monotonic() + LEAVING_S
+        while others := self._in_way(bridge, network, guest=guest):
+            for other in others:
+                whose = self._whose(other)
+                if not whose or self._has_containers(other) or time.monotonic() > until:
+                    raise self._taken(bridge.deployment_id, network, other, guest=guest)
+                if whose == bridge.deployment_id:
+                    self._networks.discard(other["Name"])
+                else:
+                    time.sleep(LOOK_S)
+
+    def _in_way(self, bridge: Bridge, network: Network, *, guest: bool) -> list[Listed]:
+        """Return the engine's other networks in the subnet. ExecutorError if the machine cannot do without that."""
+        subnet = IPv4Network(network.subnet)
+        if guest and (why := routes.not_for_guests(subnet)):
+            raise _refusal(network, why)
+        listed = self._engine.client().networks()
+        if any(one["Name"] == bridge.name for one in listed):
+            return []
+        with self._networks.none_in_making():
+            needed = routes.needed_here() if self._engine.is_local else ()
+        # The second list has a bridge that came while the routes were read, the first one a bridge that went.
+        listed, before = self._engine.client().networks(), listed
+        if route := routes.captured(
+            subnet, needed, (part for one in (*before, *listed) for part in subnets_of(one))
+        ):
+            what = "addresses that this machine uses" if guest else f"{route}, which this machine uses"
+            raise _refusal(network, f"it overlaps {what}")
+        others = (
+            one for one in listed if one["Name"] != bridge.name and any(map(subnet.overlaps, subnets_of(one)))
+        )
+        return [one for one in others if not self._networks.give_up(one["Name"])]
+
+    def _whose(self, listed: Listed) -> str:
+        """Return the deployment of a network that an ensemble on this node has named; "" for any other network."""
+        labels = listed.get("Labels") or {}
+        own = labels.get(f"{LABEL}.node") == self._node_did and NETWORK in labels
+        return str(labels[f"{LABEL}.deployment"]) if own else ""
+
+    def _has_containers(self, listed: Listed) -> bool:
+        return bool(self._engine.client().containers(filters={"network": listed["Name"]}))
+
+    def _taken(self, deployment_id: str, network: Network, other: Listed, *, guest: bool) -> ExecutorError:
+        usual = other["Name"] == self._networks.name(deployment_id)
+        if usual or self._whose(other) == deployment_id:
+            why = "it overlaps a network in which the deployment runs now"
+            return _refusal(network, why, "stop the deployment for this change, or choose another subnet")
+        ranges = ", ".join(map(str, subnets_of(other)))
+        what = "another network" if guest else f"{ranges} of the network {other['Name']}"
+        return _refusal(network, f"it overlaps {what} on this machine")
+
+
+def _refusal(
+    network: Network, why: str, hint: str = "choose another subnet, or leave the choice to the node"
+) -> ExecutorError:
+    detail = f"the network {network.name} cannot have the subnet {network.subnet}: {why}; {hint}"
+    return ExecutorError(Cause.START_FAILED, detail)

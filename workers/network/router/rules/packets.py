@@ -1,0 +1,148 @@
+"""Writes the nftables rules of a router. They let packets pass only within a segment, and never to the machine.
+
+The engine names interfaces as it likes, so the router puts the one in each bridge into a numbered group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from ipaddress import IPv4Address, IPv4Network, collapse_addresses
+from typing import Final
+
+from deployments.access.subnet.rules.wire import MTU
+from workers.network.router.rules.layout import Interface, Layout, within
+from workers.network.router.rules.names import View
+
+TUNNEL: Final = "wg0"
+# A relayed datagram arrives at this port, because the relaying router does not know the receiver's own.
+RELAYED_PORT: Final = 1023
+OUTSIDE_GROUP: Final = 255
+TCP_HEADERS: Final = 40
+FROM_TUNNEL, TO_TUNNEL = f'iifname "{TUNNEL}"', f'oifname "{TUNNEL}"'
+# The marks of packets that the router relays, and of those that it must not cut.
+RELAYING, WHOLE = 1, 2
+DNS: Final = "meta l4proto { tcp, udp } th dport 53"
+
+
+def group(layout: Layout, interface: Interface) -> int:
+    """Return the group of the interface in an interface's bridge."""
+    return layout.interfaces.index(interface) + 1
+
+
+def ruleset(layout: Layout, views: Sequence[View]) -> str:
+    """Return a script that replaces the router's table in one transaction."""
+    chains = (
+        ("early", "filter hook prerouting priority -300; policy accept", _early(layout)),
+        ("target", "nat hook prerouting priority -100; policy accept", _target(layout, views)),
+        ("input", "filter hook input priority 0; policy drop", _input(layout)),
+        ("forward", "filter hook forward priority 0; policy drop", _forward(layout)),
+        ("output", "filter hook output priority 0; policy drop", _output(layout)),
+        ("sender", "nat hook postrouting priority 100; policy accept", _sender(layout)),
+        ("late", "filter hook postrouting priority 300; policy accept", _late(layout)),
+    )
+    lines = ["table inet dms", "delete table inet dms", "table inet dms {"]
+    for name, kind, rules in chains:
+        lines += [f"  chain {name} {{", f"    type {kind};", *(f"    {rule}" for rule in rules), "  }"]
+    return "\n".join([*lines, "}", ""])
+
+
+def _set(members: Iterable[IPv4Address | IPv4Network]) -> str:
+    return "{ " + ", ".join(map(str, collapse_addresses(map(IPv4Network, members)))) + " }"
+
+
+def _bridged(layout: Layout) -> list[tuple[int, Interface]]:
+    return [(group(layout, interface), interface) for interface in layout.interfaces if interface.bridge]
+
+
+def _entrances(layout: Layout, interface: Interface) -> list[str]:
+    """Return the matches for packets of a segment: out of the tunnel, and out of its bridge."""
+    ways = [FROM_TUNNEL, f"iifgroup {group(layout, interface)}"] if interface.bridge else [FROM_TUNNEL]
+    return [f"{way} ip saddr {interface.subnet}" for way in ways]
+
+
+def _early(layout: Layout) -> Iterator[str]:
+    for one in layout.passages:
+        yield (
+            f"{FROM_TUNNEL} ip saddr {one.sender} ip daddr {layout.address} udp dport {one.receiver_port} notrack "
+            f"ip daddr set {one.receiver} udp sport set {one.sender_port} udp dport set {RELAYED_PORT} "
+            f"meta mark set {RELAYING} accept"
+        )
+    if layout.address:
+        own = f"{FROM_TUNNEL} ip daddr {layout.address} udp dport {RELAYED_PORT}"
+        yield f"{own} notrack udp dport set {layout.place.port} accept"
+    # The bridges have a larger MTU than the routes into the tunnel. If a sender forbids to cut a large datagram, the
+    # first one to each address would be lost. So it passes whole, and its encrypted form is cut.
+    yield f"meta l4proto != tcp ip frag-off 0x4000 ip length > {MTU} meta mark set {WHOLE}"
+
+
+def _target(layout: Layout, views: Sequence[View]) -> Iterator[str]:
+    for interface in layout.interfaces:
+        moved = ", ".join(f"{one.old} : {one.new}" for one in layout.forwards if one.old in interface.subnet)
+        for entrance in _entrances(layout, interface):
+            for view in views:
+                askers = [one for one in view.askers if one in interface.subnet]
+                if askers or view.segments == (interface.key,):
+                    who = f"{entrance} ip saddr {_set(askers)}" if askers else entrance
+                    yield f"{who} ip daddr {interface.address} {DNS} dnat ip to {interface.address}:{view.port}"
+            if moved:
+                yield f"{entrance} dnat ip to ip daddr map {{ {moved} }}"
+
+
+def _input(layout: Layout) -> Iterator[str]:
+    yield 'iifname "lo" accept'
+    # WireGuard answers wherever a peer's datagram seems to come from. So it takes none out of a bridge.
+    for way in (f"iifgroup {OUTSIDE_GROUP}", FROM_TUNNEL):
+        yield f"{way} udp dport {layout.place.port} accept"
+    yield "ct state established,related accept"
+    yield f"{FROM_TUNNEL} icmp type echo-request accept"
+    for interface in layout.interfaces:
+        for entrance in _entrances(layout, interface):
+            yield f"{entrance} ip daddr {interface.address} ct status dnat accept"
+            yield f"{entrance} ip daddr {interface.address} icmp type echo-request accept"
+
+
+def _forward(layout: Layout) -> Iterator[str]:
+    most = MTU - TCP_HEADERS
+    yield f"tcp flags syn tcp option maxseg size > {most} tcp option maxseg size set {most}"
+    yield f"{FROM_TUNNEL} {TO_TUNNEL} meta mark {RELAYING} accept"
+    for number, interface in _bridged(layout):
+        inside, reserved = (
+            f"ip saddr {interface.subnet} ip daddr {interface.subnet}",
+            _set(interface.reserved),
+        )
+        if not layout.host:
+            yield f"ip saddr {reserved} drop"
+        yield f"iifgroup {number} {TO_TUNNEL} {inside} accept"
+        yield f"oifgroup {number} ip daddr {interface.subnet} ct state established,related ct direction reply accept"
+        yield f"ip daddr {reserved} drop"
+        yield f"{FROM_TUNNEL} oifgroup {number} {inside} ip daddr {_set(interface.ranges)} accept"
+        yield f"iifgroup {number} oifgroup {number} {inside} ct status dnat accept"
+    clients = [network for peer in layout.peers if peer.address is None for network in peer.ranges]
+    for interface in layout.interfaces:
+        if here := [network for network in clients if network.subnet_of(interface.subnet)]:
+            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {_set(here)} ip daddr {interface.subnet} accept"
+            yield f"{FROM_TUNNEL} {TO_TUNNEL} ip saddr {interface.subnet} ip daddr {_set(here)} accept"
+
+
+def _output(layout: Layout) -> Iterator[str]:
+    yield "icmp type redirect drop"
+    yield f'oifname {{ "lo", "{TUNNEL}" }} accept'
+    yield f"oifgroup {OUTSIDE_GROUP} udp sport {layout.place.port} accept"
+    # The engine asks the machine's name servers from within the container.
+    yield f"ct direction original {DNS} accept"
+    for number, interface in _bridged(layout):
+        yield f"oifgroup {number} ip daddr {interface.subnet} accept"
+
+
+def _sender(layout: Layout) -> Iterator[str]:
+    for number, interface in _bridged(layout):
+        # Other machines accept only addresses of the share. Hooks and the machine itself have other ones.
+        yield f"iifgroup {number} {TO_TUNNEL} ip saddr != {_set(interface.ranges)} snat ip to {interface.address}"
+        # A neighbour would answer past the router, from an address that the sender has not asked.
+        if any(within(one.new, interface.ranges) for one in layout.forwards):
+            yield f"iifgroup {number} oifgroup {number} snat ip to {interface.address}"
+
+
+def _late(layout: Layout) -> Iterator[str]:
+    if layout.passages:
+        yield f"{TO_TUNNEL} meta mark {RELAYING} udp dport {RELAYED_PORT} ip saddr set {layout.address}"

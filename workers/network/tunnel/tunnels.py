@@ -1,0 +1,144 @@
+"""Connects to a port of a container through the engine's API.
+
+Rootless engines and Docker Desktop keep their bridges in a namespace or a virtual machine of their own. A helper
+container joins the network namespace of the container there, and runs `program.py` once for each connection. The helper
+has no rights and ends by itself, so all processes of the site may share it and none has to clean up.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+import socket
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, Final
+
+from docker.errors import APIError
+
+from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
+from workers.executors.docker.engine import Engine, unreachable
+from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
+from workers.executors.docker.streams import frames
+from workers.network.names.tool import PYTHON, Failed, Tool
+
+PROGRAM: Final = Path(__file__).with_name("program.py").read_text(encoding="utf-8")
+CHUNK_BYTES: Final = 1 << 16
+# Each connection is a process of two threads and about 4 MiB.
+RAM_BYTES: Final = 512 << 20
+PIDS_MAX: Final = 256
+STDOUT: Final = 1
+# The helper may end just before it is used, and the engine then needs a moment to free its name.
+TRIES: Final = 3
+
+
+class Tunnels:
+    """The tunnels of one engine."""
+
+    def __init__(self, engine: Engine, tool: Tool) -> None:
+        self._engine = engine
+        self._tool = tool
+        self._starting = threading.Lock()
+
+    def open(self, container: Mapping[str, Any], address: str, port: int, timeout_s: float) -> socket.socket:
+        """Return a socket that leads to the port. OSError is the answer of the container, as without a tunnel."""
+        # The address must be the container's own: the helper could reach others.
+        networks = container["NetworkSettings"].get("Networks") or {}
+        if not address or address not in (network.get("IPAddress") for network in networks.values()):
+            raise ExecutorError(
+                Cause.START_FAILED, f"not asked: {address} is not an address of the allocation"
+            )
+        made = self._prepared(container, [*PYTHON, PROGRAM, address, str(port), str(timeout_s)])
+        stream, begun = hijacked(self._engine, f"/exec/{made}/start", {"Detach": False, "Tty": False})
+        try:
+            output = _output(stream, begun)
+            first = self._connected(stream, output, timeout_s)
+        except BaseException:
+            stream.close()
+            raise
+        outer, inner = socket.socketpair()
+        threading.Thread(
+            target=_copy, args=(stream, itertools.chain([first], output), inner), name="tunnel", daemon=True
+        ).start()
+        return outer
+
+    def _connected(self, stream: socket.socket, output: Iterator[bytes], timeout_s: float) -> bytes:
+        """Wait for the program's verdict, and return the bytes that follow it."""
+        stream.settimeout(timeout_s + self._engine.client().timeout)
+        try:
+            first = next(output)
+        except (StopIteration, OSError):
+            raise unreachable("the tunnel through the engine did not open") from None
+        if first[0]:
+            raise OSError(first[0], os.strerror(first[0]))
+        stream.settimeout(None)
+        return first[1:]
+
+    def _prepared(self, container: Mapping[str, Any], command: list[str]) -> str:
+        """Return the id of the command in the helper, which starts if it does not run."""
+        # A container that starts again has a new namespace, and needs a new helper.
+        start = f"{container['Id']} {container['State']['StartedAt']}"
+        name = f"dms-tunnel-{hashlib.sha256(start.encode()).hexdigest()[:16]}"
+        with self._engine.errors("opening a tunnel through the engine", Cause.ENGINE_UNREACHABLE):
+            for _ in range(TRIES):
+                with suppress(APIError):
+                    return str(self._engine.client().exec_create(name, command, stdin=True)["Id"])
+                try:
+                    with self._starting:
+                        self._tool.with_image(lambda: self._start(name, container))
+                except Failed as fault:  # no fault of the container, so it must not count as ill
+                    raise unreachable(fault.detail) from fault
+            return str(self._engine.client().exec_create(name, command, stdin=True)["Id"])
+
+    def _start(self, name: str, container: Mapping[str, Any]) -> str:
+        document = self._tool.document(
+            container["Config"]["Labels"][f"{LABEL}.deployment"],
+            [*PYTHON, PROGRAM],
+            NetworkMode=f"{OF_CONTAINER}{container['Id']}",
+            CapAdd=[],
+            Memory=RAM_BYTES,
+            PidsLimit=PIDS_MAX,
+            AutoRemove=True,
+        )
+        document["Labels"][EXECUTOR] = PASSING
+        client = self._engine.client()
+        try:
+            client.create_container_from_config(document, name)  # type: ignore[no-untyped-call]
+        except APIError as error:
+            if error.status_code != HTTPStatus.CONFLICT:  # another process has created it
+                raise
+        with suppress(APIError):  # the next command in it shows whether it runs
+            client.start(name)
+        return name
+
+
+def _output(stream: socket.socket, begun: bytes) -> Iterator[bytes]:
+    chunks = itertools.chain([begun], iter(lambda: stream.recv(CHUNK_BYTES), b""))
+    return (data for kind, data in frames(chunks) if kind == STDOUT and data)
+
+
+def _copy(stream: socket.socket, output: Iterator[bytes], inner: socket.socket) -> None:
+    """Copy in both directions until the service has closed the connection."""
+
+    def send() -> None:
+        with suppress(OSError):
+            while data := inner.recv(CHUNK_BYTES):
+                stream.sendall(data)
+        with suppress(OSError):
+            stream.shutdown(socket.SHUT_WR)
+
+    sender = threading.Thread(target=send, name="tunnel", daemon=True)
+    with stream, inner:
+        sender.start()
+        with suppress(OSError):
+            for data in output:
+                inner.sendall(data)
+        for end in (inner, stream):
+            with suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+        sender.join()

@@ -1,0 +1,226 @@
+"""Schedules the health checks of this node's allocations in one thread, and stores their results.
+
+The thread remembers the health of each allocation and writes changes to the database. A restarted worker continues from
+there. If the database cannot be read, no check is made until its rows have been read again.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from uuid import UUID
+
+from django.conf import settings
+from django.db import DatabaseError, close_old_connections
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules import health
+from deployments.lifecycle.allocation.services.health import Checked, checked_on, health_note, specs_of
+from deployments.rules.states import HealthState
+from deployments.spec.ensemble.model import HealthcheckSpec
+from deployments.storage.secret.rules.masking import Covers
+from deployments.storage.secret.services import covers_on
+from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.docker.hooks.pausing import paused_since
+from workers.runner.health.checks import Answer, Asked, ask
+from workers.runtime.threads import Work, in_thread
+
+logger = logging.getLogger(__name__)
+Key = tuple[str, int]
+
+
+class Alarm:
+    """Wakes the runner when rows have changed or a check has ended."""
+
+    def __init__(self) -> None:
+        self.event = threading.Event()
+        self.news = True
+
+    def rows(self) -> None:
+        """Make the runner read the rows again at once."""
+        self.news = True
+        self.event.set()
+
+
+ALARM = Alarm()
+
+
+@dataclass(slots=True)
+class Watched:
+    """One attempt of an allocation with a health check. While `busy`, only the thread that checks it may change it."""
+
+    row: Checked
+    asked: Asked
+    plan: health.Plan
+    health: health.Health
+    due_at: float
+    busy: bool = False
+    address: str = ""
+    address_until: float = 0.0
+    good: bool | None = None
+    noted: tuple[str, int, bool | None] | None = None
+    noted_at: float = 0.0
+    covers: Covers = Covers()
+
+
+class Runner:
+    """Checks the allocations on one node. `begin` gives a check its thread, and `clock` must be monotonic."""
+
+    def __init__(
+        self,
+        node_id: UUID,
+        having: Mapping[str, Executor],
+        *,
+        begin: Callable[[str, Work], None] = in_thread,
+        alarm: Alarm = ALARM,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._alarm = alarm
+        self._node_id = node_id
+        self._executors = having
+        self._begin_check = begin
+        self._clock = clock
+        self._watched: dict[Key, Watched] = {}
+        self._rows_at = float("-inf")
+
+    def run(self, stop: threading.Event) -> None:
+        """Make the checks that are due, until `stop`."""
+        while not stop.is_set():
+            try:
+                close_old_connections()
+                pause = self.turn()
+            except Exception:  # without the database: the next turn reads the rows again before any check
+                logger.exception("health checks; trying again")
+                pause = NUMBERS.health_rows_s
+            self._alarm.event.wait(pause)
+        close_old_connections()
+
+    def turn(self) -> float:
+        """Hand the due checks to the threads, and return the seconds until the next one is due."""
+        now = self._clock()
+        self._alarm.event.clear()
+        if self._alarm.news or now - self._rows_at >= self._rows_every_s():
+            self._alarm.news = False
+            self._look(now)
+            self._rows_at = now
+        busy = Counter(one.row.owner_id for one in self._watched.values() if one.busy)
+        following = self._rows_at + self._rows_every_s()
+        for key, one in sorted(self._watched.items(), key=lambda item: item[1].due_at):
+            if one.busy:
+                continue
+            if one.due_at > now:
+                following = min(following, one.due_at)
+                break
+            if busy.total() >= NUMBERS.health_checks_at_once:
+                break  # the end of a check wakes the runner
+            if busy[one.row.owner_id] >= NUMBERS.health_checks_of_owner_at_once:
+                continue
+            one.busy = True
+            try:
+                self._begin_check("check", functools.partial(self._ask, key, one))
+            except RuntimeError:  # the machine has no thread left: the next turn tries again
+                one.busy = False
+                break
+            busy[one.row.owner_id] += 1
+        return max(0.02, following - self._clock())
+
+    def _rows_every_s(self) -> float:
+        return NUMBERS.health_rows_s if self._watched else NUMBERS.health_rows_idle_s
+
+    def _look(self, now: float) -> None:
+        """Read the rows: begin to watch new attempts, and forget those that no longer run."""
+        rows = {(row.allocation_id, row.attempt): row for row in checked_on(self._node_id)}
+        self._watched = {key: one for key, one in self._watched.items() if key in rows}
+        fresh = [key for key in rows if key not in self._watched]
+        if not fresh:
+            return
+        names = [key[0] for key in fresh]
+        specs, covers = specs_of(names), covers_on(names)
+        for key in fresh:
+            if (spec := specs.get(key[0])) and rows[key].executor in self._executors:
+                self._watched[key] = self._begin(rows[key], spec, now)
+                self._watched[key].covers = covers.get(key[0], Covers())
+
+    def _begin(self, row: Checked, spec: HealthcheckSpec, now: float) -> Watched:
+        plan = health.Plan.of(spec)
+        age = max(0.0, (timezone.now() - row.started_at).total_seconds()) if row.started_at else 0.0
+        begun = health.begin(plan, now - age, state=row.health, failures=row.failures)
+        due = health.resumed_at(begun, plan, now=now, name=row.allocation_id)
+        return Watched(row, Asked(row.execution_id, row.name, row.dns_name, spec), plan, begun, due)
+
+    def _ask(self, key: Key, one: Watched) -> None:
+        """Check one allocation and handle the result. This runs in a thread of its own."""
+        began = self._clock()
+        try:
+            if self._watched.get(key) is not one:
+                return
+            executor = self._executors[one.row.executor]
+            asked_at = time.time()
+            answer = self._answer(one, executor)
+            if not answer.good and paused_since(settings.DMS_HOME.root, one.row.execution_id, asked_at):
+                answer = Answer(None, "not checked: it is paused for a backup")
+            answer = replace(answer, text=one.covers.masked(answer.text))
+            now = self._clock()
+            before = one.health
+            if answer.good is not None:
+                one.health = health.after(before, one.plan, good=answer.good, at=now)
+            one.good = answer.good
+            goes_on = self._note(one, answer, now)
+            if (
+                goes_on
+                and one.plan.ends
+                and one.health.state == HealthState.UNHEALTHY
+                and answer.good is False
+            ):
+                count = one.health.failures
+                detail = f"{count} failure{'s' if count > 1 else ''} in a row; {answer.text}"
+                executor.kill(one.row.execution_id, Cause.UNHEALTHY, detail)
+            if one.health.state != before.state:
+                deployment_advance(one.row.deployment_id)
+        except ExecutorError as error:
+            logger.warning("ending unhealthy %s: %s; the next check tries again", key[0], error.detail)
+        finally:
+            one.due_at = health.next_at(one.health, one.plan, asked_at=began, answered_at=self._clock())
+            one.busy = False
+            self._alarm.event.set()
+
+    def _answer(self, one: Watched, executor: Executor) -> Answer:
+        if one.asked.spec.type != "command" and self._clock() >= one.address_until:
+            try:
+                found = executor.inspect(one.row.execution_id)
+            except ExecutorError as error:
+                return Answer(None, f"not checked: {error.detail}")
+            if found.state is not State.RUNNING:
+                return Answer(None, "not checked: the allocation does not run")
+            one.address = found.priv_addr
+            one.address_until = self._clock() + NUMBERS.health_address_kept_s
+        answer = ask(one.asked, executor, one.address, timeout_s=one.plan.timeout_s)
+        if not answer.good:
+            one.address_until = 0.0
+        return answer
+
+    def _note(self, one: Watched, answer: Answer, now: float) -> bool:
+        """Store a changed result at once, and an unchanged one from time to time.
+
+        Return False when the attempt has ended or must stop.
+        """
+        state = (one.health.state, one.health.failures, one.good)
+        patience = NUMBERS.health_noted_s if one.good else NUMBERS.health_noted_bad_s
+        if state == one.noted and now - one.noted_at < patience:
+            return True
+        try:
+            goes_on = health_note(
+                one.row, state=one.health.state, failures=one.health.failures, detail=answer.text
+            )
+        except DatabaseError as error:
+            logger.warning("storing the health of %s: %s; the next check tries again", one.row.name, error)
+            return True
+        one.noted, one.noted_at = state, now
+        return goes_on

@@ -1,0 +1,1 @@
+"""The data on a node: volumes with their copies and backups, uploads, results and secrets."""

@@ -1,0 +1,72 @@
+"""Opens the site's repository on the host node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from node.backup.rules.faults import EXISTS, WRONG_KEY
+from node.backup.rules.location import Location, invalid
+from node.backup.rules.snapshots import Stored
+from node.backup.selectors import location_of, repository_get
+from node.backup.snapshots import snapshots_compare
+from node.pages.rules.formats import count
+from workers.storage.backup.restic import Restic
+from workers.storage.files.removal import remove_folder
+
+
+def backup_folder(*parts: str) -> Path:
+    """Return a path in the folder for the work of backups. It is on the disk of the volumes, and no backup holds it."""
+    path: Path = settings.DMS_HOME.path("work", "backups", *parts)
+    return path
+
+
+def site_restic() -> Restic:
+    """Return the site's repository. Raises Refusal if backups are not set up."""
+    return Restic(location_of(repository_get()), backup_folder("restic"))
+
+
+def repository_open(location: Location) -> str:
+    """Return the id of a repository, and make it first if the address has none."""
+    restic = Restic(location, backup_folder("restic"))
+    # restic never overwrites a repository. To look first would take long: it waits for a missing bucket to appear.
+    try:
+        restic.init()
+    except Refusal as refusal:
+        if refusal.code != EXISTS:
+            raise
+    try:
+        return restic.identity()
+    except Refusal as refusal:
+        if refusal.code != WRONG_KEY:
+            raise
+    raise invalid(
+        "key", "this address has a repository with another key", "give its key, or choose another address"
+    )
+
+
+def compared(restic: Restic) -> tuple[list[Stored], list[str]]:
+    """Bring the rows of snapshots in line with the repository. Return its snapshots, and a fault if it lacks some."""
+    restic.identity()  # this gives up soon, while other commands try a silent server for a quarter of an hour
+    listed_at, listed = timezone.now(), restic.snapshots()
+    gone = snapshots_compare(listed, listed_at=listed_at)
+    return listed, [f"the repository has lost {count(gone, 'snapshot')}: find out who deletes there"] * bool(
+        gone
+    )
+
+
+@contextmanager
+def scratch(name: str) -> Iterator[Path]:
+    """Yield an empty private folder for one user at a time. It also deletes what a killed worker has left there."""
+    folder = backup_folder(name)
+    remove_folder(folder)
+    folder.mkdir(mode=0o700, parents=True)
+    try:
+        yield folder
+    finally:
+        remove_folder(folder)

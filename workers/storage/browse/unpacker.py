@@ -1,0 +1,343 @@
+"""Unpacks a tar archive whose author may be hostile. Results, `cp` and uploads into allocations all use it.
+
+It writes only below its folder, and follows no link there. It makes no device and no pipe, sets no setuid or setgid
+bit, and gives further names only to files of the same archive. A file is whole before it replaces another one.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import tarfile
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import IO, Final, Self
+
+from workers.storage.browse.packer import NO_CONTENT
+from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, Tree, shown
+
+ENTRIES_MAX: Final = 2_000_000
+PATH_MAX: Final = 4_096
+# `tarfile` reads the headers that describe an entry into memory.
+DESCRIBING: Final = (b"x", b"X", b"g", b"L", b"K")
+DESCRIPTION_MAX_BYTES: Final = 1 << 16
+# A copy leaves a hundredth of a disk free, and at most so much.
+SPARE_MAX_BYTES: Final = 256 << 20
+
+# The most bytes to write, and what limits them.
+Room = tuple[int, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Arrival:
+    """A whole file or link, called `new` in an open folder, which is about to become `name`. `path` is for people."""
+
+    folder: int
+    new: str
+    name: str
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class Rules:
+    """Further limits and choices for one archive."""
+
+    room: Room | None = None
+    entries_max: int = ENTRIES_MAX
+    # Says why a link with this target, so many folders deep in the copy, stays behind; empty if it may come.
+    bars_link: Callable[[bytes, int], str] = lambda to, depth: ""
+    # Returns the name that an arrival gets; an empty one drops it.
+    names: Callable[[Arrival], str] = lambda arrival: arrival.name
+    # A folder of the archive takes the place of a link. Otherwise the link is a Fault.
+    replaces_links: bool = False
+    spares_disk: bool = False
+    # As root, files get this user and group.
+    user: tuple[int, int] | None = None
+
+
+class Header(tarfile.TarInfo):
+    """The header of an entry. `TarFile` takes a broken one for the end of the archive, so this one raises a Fault."""
+
+    @classmethod
+    def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
+        """Read a header. Only a block of zeros is the end."""
+        try:
+            header = super().frombuf(buf, encoding, errors)
+        except tarfile.HeaderError as error:
+            if buf.count(0) == tarfile.BLOCKSIZE:
+                raise
+            raise _broken(str(error)) from None
+        if header.size < 0 or (header.type in DESCRIBING and header.size > DESCRIPTION_MAX_BYTES):
+            raise _broken(f"a header has the size {header.size}")
+        return header
+
+
+class Unpacker:
+    """Puts the entries of an archive into an open folder. `leave_out` hears of each one that stays behind.
+
+    With a `name`, the archive is one file or folder, which gets this name whatever the archive calls it. As root, new
+    files belong to the owner of what they replace, or else of their folder.
+    """
+
+    def __init__(self, folder: int, name: str, rules: Rules, leave_out: Callable[[str], None]) -> None:
+        self.files = self.bytes = 0
+        self._top = folder
+        self._name = name
+        self._rules = rules
+        self._leave_out = leave_out
+        self._owned = os.geteuid() == 0
+        self._entries = 0
+        self._new = f".dms-{os.urandom(8).hex()}"
+        self._at: tuple[list[str], int] = ([], os.dup(folder))
+        self._folders: list[tuple[str, int, int]] = []
+        self._written: set[int] = set()
+        # The names of those files that `Rules.names` has changed, for their hard links.
+        self._renamed: dict[str, str] = {}
+
+    def unpack(self, archive: IO[bytes], seen: Callable[[int], None] = lambda count: None) -> None:
+        """Read the archive to its end; `seen` hears the number of bytes of each chunk. Fault if it is broken."""
+        try:
+            with tarfile.open(
+                fileobj=archive,
+                mode="r|",  # its own buffer stays small, because it copies all of that for each header
+                tarinfo=Header,
+                encoding="utf-8",
+                errors="surrogateescape",
+            ) as tar:
+                while (info := tar.next()) is not None:
+                    # It would remember them all.
+                    tar.members.clear()  # type: ignore[attr-defined]
+                    tar.pax_headers = {}
+                    self._one(tar, info, seen)
+            for path, mode, changed in reversed(self._folders):
+                handle = self._enter(path.split("/"))
+                os.fchmod(handle, mode)
+                os.utime(handle, ns=(changed, changed))
+        except (tarfile.TarError, ValueError, ArithmeticError, IndexError, RecursionError) as error:
+            raise _broken(shown(str(error))) from None
+        finally:
+            os.close(self._at[1])
+        # Read the bytes after the end of the archive, or its sender would wait.
+        while archive.read(CHUNK_BYTES):
+            continue
+
+    def _one(self, tar: tarfile.TarFile, info: tarfile.TarInfo, seen: Callable[[int], None]) -> None:
+        steps = self._steps(info.name)
+        path = "/".join(steps)
+        self._count()
+        try:
+            if info.isdir():
+                # The folder that gets the copy is the caller's, and keeps its mode.
+                theirs = not steps or (steps == [self._name] and _is_folder(self._top, self._name))
+                self._enter(steps)
+                if not theirs:
+                    self._folders.append((path, info.mode & MODE_BITS, _changed(info)))
+            elif not steps:
+                raise _broken("an entry has no name")
+            elif info.isreg() or info.issym() or info.islnk():
+                self._place(tar, info, steps, seen)
+            else:
+                self._leave_out(f"{shown(path)} {NO_CONTENT}")
+        except OSError as error:
+            raise Fault("not_written", f"{shown(path)}: {error.strerror}") from None
+
+    def _place(
+        self, tar: tarfile.TarFile, info: tarfile.TarInfo, steps: list[str], seen: Callable[[int], None]
+    ) -> None:
+        """Make a file or link under a name of its own, and then give it the right one."""
+        arrival = Arrival(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
+        left_over = True
+        try:
+            if info.isreg():
+                self._file(tar, info, arrival, seen)
+            elif why := self._link(info, arrival, len(steps) - 1 - bool(self._name)):
+                self._leave_out(f"{shown(arrival.path)} {why}")
+                return
+            if name := self._rules.names(arrival):
+                os.rename(arrival.new, name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
+                self.files += 1
+                left_over = info.islnk()  # a rename to another name of the same file does nothing
+            if name != arrival.name:
+                self._renamed[arrival.path] = name
+        finally:
+            if left_over:
+                with suppress(FileNotFoundError):
+                    os.unlink(arrival.new, dir_fd=arrival.folder)
+
+    def _link(self, info: tarfile.TarInfo, arrival: Arrival, depth: int) -> str:
+        """Make a link or a further name of a file. Return why it stays behind, if it does."""
+        to = info.linkname
+        if info.islnk():
+            *above, first = self._steps(to) or [""]
+            first = self._renamed.get("/".join([*above, first])) or first
+            source = self._opened(above)
+            try:
+                status = None
+                with suppress(FileNotFoundError):
+                    status = os.stat(first, dir_fd=source, follow_symlinks=False)  # noqa: PTH116
+                if status is None or status.st_ino not in self._written:
+                    return f"is another name of {shown(to)}, which has not come"
+                if not stat.S_ISLNK(status.st_mode):
+                    os.link(
+                        first,
+                        arrival.new,
+                        src_dir_fd=source,
+                        dst_dir_fd=arrival.folder,
+                        follow_symlinks=False,
+                    )
+                    return ""
+                # In another folder, the same link leads somewhere else.
+                to = os.readlink(first, dir_fd=source)  # noqa: PTH115
+            finally:
+                os.close(source)
+        if why := self._rules.bars_link(os.fsencode(to), depth):
+            return why
+        changed = _changed(info)
+        os.symlink(to, arrival.new, dir_fd=arrival.folder)  # noqa: PTH211
+        os.utime(arrival.new, ns=(changed, changed), dir_fd=arrival.folder, follow_symlinks=False)
+        self._written.add(os.lstat(arrival.new, dir_fd=arrival.folder).st_ino)
+        return ""
+
+    def _file(
+        self, tar: tarfile.TarFile, info: tarfile.TarInfo, arrival: Arrival, seen: Callable[[int], None]
+    ) -> None:
+        self._demand_room(arrival, info.size)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        handle = os.open(arrival.new, flags, 0o600, dir_fd=arrival.folder)
+        try:
+            source = tar.extractfile(info)
+            assert source is not None
+            while chunk := source.read(CHUNK_BYTES):
+                left = memoryview(chunk)
+                while left:
+                    left = left[os.write(handle, left) :]
+                self.bytes += len(chunk)
+                seen(len(chunk))
+            own = os.fstat(handle)
+            if self._owned:
+                try:
+                    status = os.lstat(arrival.name, dir_fd=arrival.folder)
+                except FileNotFoundError:
+                    status = os.fstat(arrival.folder)
+                user = self._rules.user or (status.st_uid, status.st_gid)
+                if (own.st_uid, own.st_gid) != user:
+                    os.fchown(handle, *user)
+            changed = _changed(info)
+            os.fchmod(handle, info.mode & MODE_BITS)
+            os.utime(handle, ns=(changed, changed))
+            self._written.add(own.st_ino)
+        finally:
+            os.close(handle)
+
+    def _demand_room(self, arrival: Arrival, size: int) -> None:
+        room = self._rules.room
+        if size < 0:
+            raise _broken(f"{shown(arrival.path)} has the size {size}")
+        if room and self.bytes + size > room[0]:
+            raise Fault("no_room", f"{shown(arrival.name)} does not fit: {room[1]}")
+        if self._rules.spares_disk and (disk := os.fstatvfs(arrival.folder)).f_blocks:
+            free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
+            if size > free:
+                said = f"it has {size:,} bytes, and the disk has room for {max(free, 0):,}"
+                raise Fault("no_room", f"{shown(arrival.name)} does not fit: {said}")
+
+    def _count(self) -> None:
+        self._entries += 1
+        if self._entries > self._rules.entries_max:
+            raise Fault("too_many", f"a copy may have {self._rules.entries_max:,} files and folders")
+
+    def _steps(self, name: str) -> list[str]:
+        steps = [step for step in name.split("/") if step not in ("", ".")]
+        if ".." in steps:
+            raise Fault("broken_archive", f"the archive leaves its folder: {shown(name)}")
+        if len(name) > PATH_MAX:
+            raise _broken(f"a path has more than {PATH_MAX} characters")
+        if not self._name:
+            return steps
+        whole = name.startswith("./") or not steps
+        return [self._name, *(steps if whole else steps[1:])]
+
+    def _enter(self, steps: list[str]) -> int:
+        """Return a folder, which stays open for the next file."""
+        if self._at[0] != steps:
+            before, self._at = self._at[1], (steps, self._opened(steps))
+            os.close(before)
+        return self._at[1]
+
+    def _opened(self, steps: Sequence[str]) -> int:
+        """Open a folder below the first one, and make what is missing."""
+        handle = os.dup(self._top)
+        for number, step in enumerate(steps, 1):
+            above = handle
+            try:
+                handle = self._below(above, step, listed=number == len(steps))
+            finally:
+                os.close(above)
+        return handle
+
+    def _below(self, above: int, name: str, *, listed: bool) -> int:
+        try:
+            return os.open(name, FOLDER, dir_fd=above)
+        except NotADirectoryError:
+            if not (self._rules.replaces_links and stat.S_ISLNK(os.lstat(name, dir_fd=above).st_mode)):
+                raise
+            os.unlink(name, dir_fd=above)
+        except FileNotFoundError:
+            pass
+        if not listed:  # one entry can ask for many folders
+            self._count()
+        os.mkdir(name, 0o755, dir_fd=above)
+        if self._owned:
+            status = os.fstat(above)
+            os.chown(name, status.st_uid, status.st_gid, dir_fd=above, follow_symlinks=False)
+        return os.open(name, FOLDER, dir_fd=above)
+
+
+def unpacked(
+    tree: Tree,
+    path: str,
+    archive: IO[bytes],
+    rules: Rules,
+    leave_out: Callable[[str], None],
+    *,
+    only: str = "",
+    seen: Callable[[int], None] = lambda count: None,
+) -> dict[str, int]:
+    """Unpack an archive into the folder `path`. If it does not exist, the first name in the archive becomes it.
+
+    `only` is the one name that the archive may add to an existing folder.
+    """
+    place = tree.find(path)
+    if place.kind in ("", "file") and not path.endswith("/"):
+        # The way there may have been opened without the right to read.
+        inner, name = ".", place.name
+    elif place.kind == "folder":
+        inner, name = place.name, only
+    else:
+        raise Fault("not_found", f"{path} is no folder")
+    folder = os.open(inner, FOLDER, dir_fd=place.folder)
+    try:
+        unpacker = Unpacker(folder, name, rules, leave_out)
+        unpacker.unpack(archive, seen)
+    finally:
+        os.close(folder)
+    return {"files": unpacker.files, "bytes": unpacker.bytes}
+
+
+def _changed(info: tarfile.TarInfo) -> int:
+    """Return the time of an entry in nanoseconds, which `tarfile` would round."""
+    exact = Decimal(info.pax_headers.get("mtime", info.mtime))
+    return int(max(min(exact, Decimal(2**33)), Decimal(-(2**31))) * NS)
+
+
+def _is_folder(above: int, name: str) -> bool:
+    try:
+        return stat.S_ISDIR(os.lstat(name, dir_fd=above).st_mode)
+    except FileNotFoundError:
+        return False
+
+
+def _broken(why: str) -> Fault:
+    return Fault("broken_archive", f"the archive is broken: {why}")

@@ -1,0 +1,91 @@
+"""The uploaded folder from which an image is built."""
+
+from __future__ import annotations
+
+import os
+import tarfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+
+from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.spec.formats.entries import LINK, Entry, text_of, with_links
+from deployments.spec.formats.ignore import Ignored
+from deployments.storage.files.services import ignored_by_build
+from workers.executors.order import Inside
+from workers.storage.files.store import Store
+from workers.storage.files.trees import archive
+
+
+class Folder:
+    """Implements `workers.executors.base.Context`. `fetch` brings the folder to this node, unless it is here.
+
+    `again`: another node has the folder, too, so that this one need not keep it. `dockerfile` is its path in the
+    folder, and empty for an inline one. The folder may come from anywhere, so its ignore files are applied here.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        digest: str,
+        fetch: Callable[[], None],
+        *,
+        again: bool,
+        dockerfile: str = DOCKERFILE,
+    ) -> None:
+        self.fetch = fetch
+        self._dockerfile = dockerfile
+        self._store, self._digest, self._again = store, digest, again
+
+    def read(self, path: str) -> bytes | None:
+        """Return the content of a file, which must be small."""
+        return self._store.file(self._digest, path, DOCKERFILE_MAX_BYTES)
+
+    def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
+        """Return an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
+        return self._archive(own, wanted, self._ignored)
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield what the ignore files leave, with the links that lead out of the folder. `archive` lacks those."""
+        return self._ignored.kept(with_links(self._store.entries(self._digest)))
+
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of a file."""
+        return self._store.content(entry)
+
+    @cached_property
+    def _ignored(self) -> Ignored:
+        return replace(ignored_by_build(self._store, self._digest, self._dockerfile), keep=())
+
+    def _archive(self, own: Mapping[str, bytes], wanted: Sequence[str], ignored: Ignored) -> Iterator[bytes]:
+        for name, data in own.items():
+            info = tarfile.TarInfo(name)
+            info.size = len(data)
+            yield info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape") + data
+            yield b"\0" * (-len(data) % tarfile.BLOCKSIZE)
+        if wanted:
+            chosen = self._chosen([tuple(filter(None, os.fsencode(path).split(b"/"))) for path in wanted])
+            others = (
+                entry for entry in ignored.kept(chosen) if entry.steps and text_of(entry.path) not in own
+            )
+            yield from archive(self._store, self._digest, ".", Inside((0, 0), lambda path: None), others)
+        else:
+            yield b"\0" * tarfile.RECORDSIZE
+
+    def _chosen(self, paths: list[tuple[bytes, ...]]) -> Iterator[Entry]:
+        """Yield the entries at these paths and below them, and the folders on the way."""
+
+        def on_the_way(entry: Entry) -> bool:
+            return any(path[: len(entry.steps)] == entry.steps for path in paths)
+
+        whole = () in paths or any(
+            entry.type == LINK and on_the_way(entry) for entry in self._store.entries(self._digest)
+        )
+        for entry in self._store.entries(self._digest):
+            if whole or on_the_way(entry) or any(entry.steps[: len(path)] == path for path in paths):
+                yield entry
+
+    def drop(self) -> None:
+        """Delete the chunks that can be fetched again."""
+        if self._again:
+            self._store.drop_chunks(self._digest)

@@ -1,0 +1,290 @@
+"""Takes the files of a commit from a Git server, as a bundle that ensembles can use.
+
+The site speaks to the server itself, because `git` would connect to any address that a name or a redirection leads to.
+`git` then only reads what has arrived. Nothing is checked out, so no path, link or hook of the repository matters here.
+"""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+import subprocess
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import IO, Final
+
+import httpcore
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import Bundle, pieces
+from deployments.spec.formats.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    LINK,
+    ROOT,
+    Entry,
+    Unfit,
+    is_target,
+    text_of,
+)
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.services import ignored_by_build
+from node.machine.rules.quantities import show_bytes
+from workers.storage.files.store import Store
+from workers.storage.files.web import header, may_carry_login, opened
+
+SERVICE: Final = "git-upload-pack"
+COMMIT: Final = re.compile(r"[0-9a-f]{40}", re.ASCII)
+# The answer is a list of lines, each after its length in four hex digits. 0000 ends a list.
+HEAD, END, DATA, FAULT = 4, b"0000", 1, 3
+HIDDEN: Final = (401, 403, 404)
+MODES: Final = {"100644": 0o644, "100664": 0o644, "100755": 0o755}
+# Settings of the machine and of its users do not count, and nothing is fetched later.
+SHIELDED: Final = {
+    "GIT_CONFIG_NOSYSTEM": "1",
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    "GIT_ALLOW_PROTOCOL": "",
+    "GIT_TERMINAL_PROMPT": "0",
+    "LC_ALL": "C",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Fetched:
+    """The files of a commit; `left_out` names what cannot travel."""
+
+    bundle: Bundle
+    commit: str
+    left_out: tuple[str, ...]
+
+
+def fetched(store: Store, repository: Repository) -> Fetched:
+    """Store the files that `repository` names. Raise Refusal if the server does not give them."""
+    try:
+        commit, login = _commit_and_login(repository)
+        with tempfile.TemporaryDirectory(prefix="dms-git-") as folder:
+            git = _Git(Path(folder))
+            with (Path(folder) / "pack").open("w+b") as pack:
+                _pack(repository, commit, pack, login)
+                pack.seek(0)
+                git.run("index-pack", "--stdin", "--fix-thin", stdin=pack)
+            return _stored(store, git, repository, commit)
+    except (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError) as fault:
+        raise _failed(repository, str(fault) or type(fault).__name__) from fault
+
+
+def _commit_and_login(repository: Repository) -> tuple[str, str]:
+    """Return the commit, and the Authorization header that the server has needed for it.
+
+    The first request has none, because servers refuse an expired token also for a public repository.
+    """
+    if commit := _commit(repository, ""):
+        return commit, ""
+    if not repository.login:
+        raise _failed(repository, "there is no public repository", repository.login_hint)
+    pair = repository.login if b":" in repository.login else b"git:" + repository.login
+    login = f"Basic {base64.b64encode(pair).decode()}"
+    if commit := _commit(repository, login):
+        return commit, login
+    if not may_carry_login(repository.url):
+        raise _failed(repository, "a login is not sent without encryption", "write https://")
+    raise _failed(repository, "the server shows no repository to the login", repository.login_hint)
+
+
+def _commit(repository: Repository, login: str) -> str:
+    """Ask the server for the commit that the branch or tag names; empty if it hides the repository, or has none."""
+    with opened(f"{repository.url}/info/refs?service={SERVICE}", {}, login=login) as answer:
+        if answer.status in HIDDEN:
+            return ""
+        if answer.status != 200 or header(answer, "content-type") != f"application/x-{SERVICE}-advertisement":
+            raise _failed(repository, f"there is no repository (the server answers {answer.status})")
+        known = {}
+        for line in _lines(answer.iter_stream()):
+            commit, _, name = line.partition(b"\0")[0].strip().partition(b" ")
+            if name:
+                known[name.decode("utf-8", "replace")] = commit.decode("ascii", "replace")
+    ref = repository.ref
+    names = (f"refs/heads/{ref}", f"refs/tags/{ref}^{{}}", f"refs/tags/{ref}", ref) if ref else ("HEAD",)
+    found = next((known[name] for name in names if name in known), ref if COMMIT.fullmatch(ref) else "")
+    if not COMMIT.fullmatch(found):
+        raise _failed(repository, f"it has no branch or tag {ref!r}" if ref else "it is empty")
+    return found
+
+
+def _pack(repository: Repository, commit: str, pack: IO[bytes], login: str) -> None:
+    """Write the objects of one commit to `pack`, without those of earlier commits."""
+    asked = [f"want {commit} side-band-64k ofs-delta no-progress agent=dmsweb\n", "deepen 1\n", "", "done\n"]
+    body = b"".join(f"{len(line) + HEAD:04x}{line}".encode() if line else END for line in asked)
+    headers = {
+        "Content-Type": f"application/x-{SERVICE}-request",
+        "Accept": f"application/x-{SERVICE}-result",
+    }
+    size = 0
+    with opened(f"{repository.url}/{SERVICE}", headers, body, login=login) as answer:
+        if answer.status != 200:
+            raise _failed(repository, f"the server answers {answer.status}")
+        for line in _lines(answer.iter_stream()):
+            if line[0] == DATA:
+                size += pack.write(line[1:])
+                _demand_size(repository, size)
+            elif line[0] == FAULT or line.startswith(b"ERR "):
+                raise _failed(repository, line[1:].decode("utf-8", "replace").strip())
+    if not size:
+        raise _failed(repository, "the server sends no files")
+
+
+def _lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the lines of an answer."""
+    held = bytearray()
+    for block in blocks:
+        held += block
+        at = 0
+        while len(held) >= at + HEAD:
+            try:
+                length = int(held[at : at + HEAD], 16)
+            except ValueError:
+                raise httpcore.RemoteProtocolError("this is no answer of a Git server") from None
+            if length <= HEAD:
+                at += HEAD
+                continue
+            if len(held) < at + length:
+                break
+            yield bytes(held[at + HEAD : at + length])
+            at += length
+        del held[:at]
+    if held:
+        raise httpcore.RemoteProtocolError("the answer ends in the middle")
+
+
+class _Git:
+    """The `git` program on an empty repository in `folder`."""
+
+    def __init__(self, folder: Path) -> None:
+        self.place = folder / "repository"
+        self.run("init", "--quiet", "--bare", "--template=", str(self.place), inside=False)
+
+    def words(self, *words: str, inside: bool = True) -> list[str]:
+        """Return the command."""
+        return ["git", *([f"--git-dir={self.place}"] if inside else []), *words]
+
+    def run(self, *words: str, stdin: IO[bytes] | None = None, inside: bool = True) -> bytes:
+        """Run a command and return its output."""
+        try:
+            done = subprocess.run(
+                self.words(*words, inside=inside),
+                stdin=stdin or subprocess.DEVNULL,
+                capture_output=True,
+                timeout=NUMBERS.files_lost_s,
+                env=os.environ | SHIELDED,
+                check=False,
+            )
+        except FileNotFoundError:
+            raise Refusal(
+                "git_missing",
+                "this site has no git",
+                status=503,
+                hint="its administrator can install the package git",
+            ) from None
+        except subprocess.TimeoutExpired:
+            raise Refusal("git_failed", "reading the repository takes too long", status=504) from None
+        if done.returncode:
+            said = done.stderr.decode("utf-8", "replace").strip()
+            raise Refusal("git_failed", f"the repository cannot be read: {said[-300:]}", status=502)
+        return done.stdout
+
+
+def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fetched:
+    """Store the files of a commit, and the list of them."""
+    tree = f"{commit}:{repository.folder}"
+    try:
+        listed = git.run("ls-tree", "-r", "-t", "-z", "-l", tree).split(b"\0")
+    except Refusal:
+        raise _failed(repository, f"it has no folder {repository.folder!r}") from None
+    rows = [(row.partition(b"\t")[2], row.partition(b"\t")[0].decode().split()) for row in listed if row]
+    _demand_size(repository, sum(int(facts[3]) for _, facts in rows if facts[1] == "blob"))
+    if len(rows) >= NUMBERS.files_max_count:
+        raise _failed(repository, f"it has more than {NUMBERS.files_max_count} files")
+    entries, left_out = [Entry(ROOT, FOLDER, 0o755)], []
+    outward: list[Entry] = []
+    with subprocess.Popen(
+        git.words("cat-file", "--batch"),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env=os.environ | SHIELDED,
+    ) as objects:
+        for path, (mode, kind, name, _) in sorted(rows, key=lambda row: row[0].split(b"/")):
+            if kind == "tree":
+                entry = Entry(path, FOLDER, 0o755)
+            elif kind == "blob" and mode in MODES:
+                size, chunks = 0, []
+                for chunk in _content(objects, name):
+                    size += len(chunk)
+                    chunks.append(store.add(chunk))
+                entry = Entry(path, FILE, MODES[mode], size, tuple(chunks))
+            elif kind == "blob":
+                entry = Entry(path, LINK, to=b"".join(_content(objects, name)))
+            else:
+                left_out.append(f"{text_of(path)} is a repository of its own")
+                continue
+            try:
+                entry.check()
+                entries.append(entry)
+            except Unfit as unfit:
+                if repository.dockerfile is not None and is_target(entry.to):
+                    outward.append(entry)
+                else:
+                    left_out.append(unfit.detail)
+    bundle = _bundled(store, entries, repository)
+    if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
+        ignored = ignored_by_build(store, bundle.digest, repository.dockerfile)
+        kept = ignored.kept(sorted([*entries, *outward], key=lambda entry: entry.steps))
+        bundle = _bundled(store, _listed_apart(list(kept), set(outward)), repository)
+    return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
+
+
+def _listed_apart(entries: list[Entry], outward: set[Entry]) -> list[Entry]:
+    """Return the entries with each link that leads out in the `links` of its folder."""
+    links: defaultdict[tuple[bytes, ...], list[tuple[bytes, bytes]]] = defaultdict(list)
+    for link in filter(outward.__contains__, entries):
+        links[link.steps[:-1]].append((link.steps[-1], link.to))
+    return [replace(one, links=tuple(links.get(one.steps, ()))) for one in entries if one not in outward]
+
+
+def _bundled(store: Store, entries: list[Entry], origin: Repository) -> Bundle:
+    names = tuple(store.add(chunk) for chunk in pieces(entry.line() for entry in entries))
+    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
+    store.add(bundle.document())
+    return bundle
+
+
+def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
+    """Yield the content of an object in chunks."""
+    assert objects.stdin is not None and objects.stdout is not None
+    objects.stdin.write(f"{name}\n".encode())
+    objects.stdin.flush()
+    left = int(objects.stdout.readline().split()[2])
+    while left:
+        chunk = objects.stdout.read(min(left, BUNDLE_CHUNK_BYTES))
+        if not chunk:
+            raise Refusal("git_failed", "the repository is damaged", status=502)
+        left -= len(chunk)
+        yield chunk
+    objects.stdout.read(1)
+
+
+def _demand_size(repository: Repository, size: int) -> None:
+    if size > NUMBERS.files_beside_max_bytes:
+        most = show_bytes(NUMBERS.files_beside_max_bytes)
+        raise _failed(repository, f"it is larger than {most} (DMS_FILES_BESIDE_MAX_BYTES)")
+
+
+def _failed(repository: Repository, why: str, hint: str = Repository.HINT) -> Refusal:
+    if token := repository.login.rpartition(b":")[2].decode("utf-8", "replace"):
+        why = why.replace(token, "***")  # these may be words of the server
+    return Refusal("repository_failed", f"{repository.url}: {why}", status=422, hint=hint)

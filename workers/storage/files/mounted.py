@@ -1,0 +1,105 @@
+"""Decides when a volume that began with a bundle gets the files of another one.
+
+The volume follows the latest instance that runs with it. Several may do so: copies, services that share a folder, and
+a successor with `order: start-first`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from django.conf import settings
+
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
+from deployments.rules.states import Desired
+from deployments.services.timeline import node_notice
+from deployments.storage.volume.services import is_named
+from workers.executors.base import Cause, ExecutorError
+from workers.storage.files.merging import merge
+from workers.storage.files.seeds import User, seed_note, seeds_of
+from workers.storage.files.store import Store
+from workers.storage.volume.folders import owner_folder
+
+
+def bundles_in(instance: Allocation) -> dict[str, tuple[str, str]]:
+    """Return the place and the digest of the bundle that each of an instance's volumes has to hold, by its name."""
+    spec = instance.declared
+    digests = {file.path: file.bundle for file in spec.workload.files}
+    return {
+        volume.folder: (volume.mount_destination, digest)
+        for volume in spec.volumes
+        if is_named(volume) and (digest := digests.get(volume.mount_destination))
+    }
+
+
+def _holders(instance: Allocation, volume: Path) -> list[tuple[Allocation, str]]:
+    """Return the others of a deployment that go on running with a volume, each with its digest; the latest first."""
+    rows = Allocation.objects.filter(
+        deployment=instance.deployment_id,
+        node=instance.node_id,
+        status=Allocation.Status.RUNNING,
+        desired=Desired.RUN,
+    )
+    others = rows.exclude(pk=instance.pk).select_related("deployment", "owner").order_by("-round")
+    return [(row, found[1]) for row in others if (found := bundles_in(row).get(volume.name))]
+
+
+def _digest_before(instance: Allocation, volume: Path) -> str | None:
+    """Return the bundle that the replaced instance had in a volume: "" for none, and None if nothing was replaced."""
+    return bundles_in(instance.replaces).get(volume.name, ("", ""))[1] if instance.replaces else None
+
+
+def merge_due(instance: Allocation, volume: Path, digest: str) -> bool:
+    """Say whether a volume that is not new has to get the files of an instance that starts."""
+    if volume.name not in bundles_in(instance):
+        return False  # a folder of the machine
+    had = [seed.digest for seed in seeds_of(volume)]
+    if not had:
+        # Nobody knows what it began with. Its data may be years newer than the folder of the same name.
+        return _digest_before(instance, volume) not in (None, digest)
+    if had == [digest]:
+        return False
+    return not any(row.round > instance.round and [own] == had for row, own in _holders(instance, volume))
+
+
+def merge_for(
+    instance: Allocation, volume: Path, store: Store, alive: Callable[[], object], user: User
+) -> None:
+    """Merge the complete bundle of an instance into its volume. ExecutorError says why that is impossible."""
+    place, digest = bundles_in(instance)[volume.name]
+    if not seeds_of(volume) and (before := _digest_before(instance, volume)):
+        with suppress(Refusal):  # without those files, all that differs counts as the service's
+            seed_note(volume, store, before, user)
+
+    def tell(text: str) -> None:
+        node_notice(instance, f"in {place!r}, {text}")
+
+    try:
+        merge(volume, store, digest, user, tell=tell, alive=alive)
+    except Refusal as refusal:
+        raise ExecutorError(
+            Cause.START_FAILED, f"its files cannot be put into {place}: {refusal.told}"
+        ) from None
+
+
+def merge_back(ended: Allocation, alive: Callable[[], object]) -> None:
+    """Give those that go on running their files again, after the end of an instance that has not taken their place."""
+    if ended.current and ended.desired != Desired.RETIRE:
+        return
+    for name, (_, digest) in bundles_in(ended).items():
+        volume = owner_folder(settings.DMS_HOME.root, ended.owner.did) / name
+        seeds, holders = seeds_of(volume), _holders(ended, volume)
+        if (
+            holders
+            and digest in (seed.digest for seed in seeds)
+            and digest not in (own for _, own in holders)
+        ):
+            row, own = holders[0]
+            store = Store.having(settings.DMS_HOME.root, row.keeper, own, ended.node.identity.did)
+            try:
+                merge_for(row, volume, store, alive, seeds[-1].user)
+            except ExecutorError as error:
+                node_notice(row, f"{error.detail}; its next start tries again")

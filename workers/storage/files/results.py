@@ -1,0 +1,245 @@
+"""The results of an allocation: the files and folders that its ensemble names, in one tar archive.
+
+    DMS_HOME/work/deployments/<deployment>/<node>.<allocation>/attempt-<n>/results.tar
+
+A node stores them when an attempt ends, also after a failure, and keeps them as long as its log. The names in the
+archive are the absolute paths in the container or sandbox, without the first slash.
+"""
+
+from __future__ import annotations
+
+import io
+import logging
+import os
+import posixpath
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, Self
+
+from capabilities.rules.full_disk import free_bytes
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation
+from deployments.spec.formats.archives import (
+    BUFFER_BYTES,
+    END,
+    Broken,
+    Sieve,
+    called,
+    gathered,
+    opened,
+    part,
+    stored,
+)
+from deployments.spec.formats.results import Left, lost, still_held
+from deployments.storage.files.services import results_note
+from node.machine.rules.quantities import show_bytes
+from node.workers.stopping import leave_if_stopping, pause
+from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
+from workers.storage.files.held import size_of
+from workers.streams.log.storage import RESULTS, attempt_folder, kept_attempts
+
+logger = logging.getLogger(__name__)
+# The task of the host node that brings the results of another node home.
+KEEP_RESULTS: Final = "workers.tasks.streams.keep_results"
+# An engine that does not answer is asked so often.
+TRIES: Final = 3
+PAUSE_S: Final = 2.0
+LOOK_S: Final = 1.0
+# The engine sends the holes of a file as zeros, which could take days to skip.
+SKIPPED_MAX_BYTES: Final = 128 << 30
+
+
+def results_of(allocation: Allocation) -> Path | None:
+    """Return the archive with the results of the newest attempt that has any; None if they are not on this node."""
+    for attempt in reversed(kept_attempts(allocation)):
+        path = attempt_folder(allocation, attempt) / RESULTS
+        if path.exists():
+            return path
+    return None
+
+
+def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+    """Store the results of the current attempt, and mark its execution as held if some are missing.
+
+    Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
+    about once a second, with the progress.
+    """
+    if not allocation.declared.results:
+        return True
+    ran = allocation.status == Allocation.Status.RUNNING
+    directory = allocation.workload.working_directory
+    paths = [posixpath.join(directory, path) for path in allocation.declared.results]
+    archive = attempt_folder(allocation, allocation.attempt) / RESULTS
+    for unfinished in archive.parent.glob(f".{RESULTS}*"):
+        unfinished.unlink(missing_ok=True)
+    new = archive.with_name(f".{RESULTS}-new")
+    try:
+        if executor.inspect(allocation.execution_id).state is State.GONE:
+            return True
+        left, lacking = _store(allocation.execution_id, executor, paths, new, alive)
+        if lacking:
+            executor.inspect(allocation.execution_id)  # raises if the engine has gone away meanwhile
+    except ExecutorError as fault:
+        if ran and fault.transient:
+            return False
+        left, lacking = Left(left_out=(f"they could not be stored: {fault}",)), paths
+    lacking = lacking if ran else []
+    allocation.held_bytes = size_of(allocation, executor) if lacking else 0
+    Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
+    # A reader that finds the archive needs its paths from the timeline.
+    results_note(allocation, replace(left, left_out=(*left.left_out, *map(still_held, lacking))))
+    if left.places:
+        new.replace(archive)
+        _drop_oldest(allocation)
+    return True
+
+
+def _store(
+    execution_id: str, executor: Executor, paths: list[str], target: Path, alive: Callable[[str], None]
+) -> tuple[Left, list[str]]:
+    """Write the archive. Return what it has, and the paths that are not whole in it."""
+    lacking = []
+    try:
+        target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with Archive(target, alive) as archive:
+            for path in paths:
+                known = len(archive.left_out)
+                archive.add(executor, execution_id, path)
+                if lost(archive.left_out[known:]):
+                    lacking.append(archive.places[-1] or path)
+    except OSError as fault:
+        logger.warning("storing the results of %s: %s", execution_id, fault)
+        with suppress(OSError):
+            target.unlink()
+        return Left(left_out=(f"they could not be stored: {fault}",)), paths
+    return Left(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
+
+
+def part_of(results: Path, place: str) -> Iterator[bytes]:
+    """Return an archive with one file or folder of the results, called by the last part of its path.
+
+    Its first chunk raises KeyError if the results do not have it.
+    """
+    wanted = os.fsencode(posixpath.normpath(f"/{place}").strip("/"))
+    with stored(results) as archive:
+        yield from gathered(part(archive, wanted, wanted.rpartition(b"/")[2]))
+
+
+class TooMuch(Exception):
+    """The rest of a file or folder is not read."""
+
+
+class Archive:
+    """Writes an archive with the results of one attempt; `places` and `left_out` are those of `Left`."""
+
+    def __init__(self, path: Path, alive: Callable[[str], None]) -> None:
+        self.size = 0
+        self.places: list[str] = []
+        self.left_out: list[str] = []
+        self._path = path
+        self._file = path.open("wb", buffering=BUFFER_BYTES)
+        self._alive = alive
+        self._looked = 0.0
+        self._full = ""
+        self._count = self._missing = self._skipped = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        with self._file:
+            if kind is None:
+                self._file.write(END)
+                self._file.flush()
+                os.fsync(self._file.fileno())  # the execution is removed next
+
+    def add(self, executor: Streams, execution_id: str, path: str) -> None:
+        """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
+        start, size, count = self._file.tell(), self.size, self._count
+        for number in range(TRIES):
+            try:
+                place, chunks = executor.packed(execution_id, path)
+                with closing(chunks), opened(self._watched(chunks)) as archive:
+                    self._add(place, archive)
+                self.places.append(place)
+                return
+            except ExecutorError as fault:
+                self._file.seek(start)
+                self._file.truncate()
+                self.size, self._count = size, count
+                if not fault.transient or number == TRIES - 1:
+                    self.places.append("")
+                    self.left_out.append(fault.detail)
+                    return
+            self._alive("waiting for the engine, to store its results")
+            pause(PAUSE_S)
+
+    def _watched(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
+        told = -LOOK_S
+        for chunk in chunks:
+            leave_if_stopping()
+            if (now := time.monotonic()) - told > LOOK_S:
+                told = now
+                self._alive(f"storing its results: {show_bytes(self.size)}")
+            yield chunk
+
+    def _add(self, place: str, archive: io.BufferedReader) -> None:
+        self._missing = 0
+        try:
+            for data in Sieve(called(os.fsencode(place.lstrip("/"))), fits=self._fits).entries(archive):
+                self.size += self._file.write(data)
+        except Broken as fault:
+            raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
+        except TooMuch:
+            self.left_out.append(f"the rest of {place} is missing: {self._full}")
+            return
+        try:
+            archive.read()
+        except ExecutorError as fault:  # the entries so far are whole
+            self.left_out.append(fault.detail)
+        if self._missing:
+            few = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
+            self.left_out.append(f"{few.format(place)} missing: {self._full}")
+
+    def _fits(self, size: int) -> bool:
+        """Say whether the next entry goes into the archive. Raise TooMuch if it is no use to read on."""
+        self._count += 1
+        if self._count > NUMBERS.results_max_count:
+            self._full = f"results may have {NUMBERS.results_max_count:,} files and folders"
+            raise TooMuch
+        if self._has_room(size):
+            return True
+        self._missing += 1
+        self._skipped += size
+        if self._skipped > SKIPPED_MAX_BYTES:
+            raise TooMuch
+        return False
+
+    def _has_room(self, size: int) -> bool:
+        most = NUMBERS.results_max_bytes
+        if self.size + size > most:
+            self._full = f"results may have {show_bytes(most)}"
+            return False
+        now = time.monotonic()
+        if size > BUFFER_BYTES or now - self._looked > LOOK_S:
+            self._looked = now
+            free = free_bytes(self._path.parent)
+            if free is not None and free - size < NUMBERS.home_min_free_bytes:
+                self._full = "the disk of the node is full"
+                return False
+        return True
+
+
+def _drop_oldest(allocation: Allocation) -> None:
+    """Delete the results of earlier attempts if all together are larger than those of one may be."""
+    total = 0
+    for attempt in reversed(kept_attempts(allocation)):
+        path = attempt_folder(allocation, attempt) / RESULTS
+        if path.exists():
+            total += path.stat().st_size
+            if total > NUMBERS.results_max_bytes and attempt < allocation.attempt:
+                path.unlink()

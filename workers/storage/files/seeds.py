@@ -1,0 +1,64 @@
+"""The record of the bundle whose files a volume has. It lies outside of the volume, where no workload can change it.
+
+The record is a line with the bundle's digest and the uid and gid of the workload, and then the bundle's entries. While
+a merge is under way, the same follows for its bundle: each file is then that of either.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import chain, takewhile
+from pathlib import Path
+
+from deployments.spec.formats.entries import Entry, is_digest
+from workers.storage.files.store import Store, written
+from workers.storage.volume.folders import seed_of
+
+User = tuple[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Seed:
+    """One bundle of a record. Release 0.2 has not noted a user."""
+
+    record: Path
+    at: int
+    digest: str
+    user: User
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield the entries of the bundle; raise Unfit if the record is damaged."""
+        with self.record.open("rb") as file:
+            file.seek(self.at)
+            yield from map(Entry.parse, takewhile(_is_entry, file))
+
+
+def _is_entry(line: bytes) -> bool:
+    return line.startswith(b"{")
+
+
+def seeds_of(volume: Path) -> list[Seed]:
+    """Return the bundles whose files a volume may have, the latest last; none without a record that makes sense."""
+    record, found, at = seed_of(volume), [], 0
+    try:
+        with record.open("rb") as file:
+            for line in file:
+                at += len(line)
+                if not _is_entry(line):
+                    digest, uid, gid = (*line.decode().split(), "0", "0")[:3]
+                    found.append(Seed(record, at, digest, (int(uid), int(gid))))
+    except (FileNotFoundError, ValueError):
+        return []
+    return found if all(is_digest(seed.digest) for seed in found) else []
+
+
+def seed_note(volume: Path, store: Store, digest: str, user: User, *, beside: bool = False) -> None:
+    """Note that a volume has the files of a bundle. `beside`: it may also have those that the record names now."""
+    head = f"{digest} {user[0]} {user[1]}\n".encode()
+    before = seed_of(volume).read_bytes() if beside else b""
+    with written(seed_of(volume)) as handle, os.fdopen(handle, "wb", closefd=False) as file:
+        file.writelines(chain([before, head], map(store.read, store.bundle(digest).list)))
+        file.flush()
+        os.fsync(handle)

@@ -1,0 +1,369 @@
+"""The chunks of one owner's travelling files on this machine, named by their BLAKE3 hashes.
+
+    DMS_HOME/work/volumes/<hash of the owner's DID>[-<key of a person of that site>]/.files/
+        parts/ab/ab12..          a chunk
+        bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
+        bundles/<digest>/tree    its files, as containers mount them
+        begun/<volume>           the bundle whose files a volume has: see `workers.storage.files.seeds`
+        web/<checksum>           a downloaded file; only the node itself has any
+
+The folder lies among the owner's volumes, so that it is measured, listed and counted like one. No workload can mount it
+by its name, which begins with a dot. Owners share no chunks: whoever guesses a digest learns nothing.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import mmap
+import os
+import posixpath
+import shutil
+import time
+import uuid
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
+from node.volume.people import keeper_parts
+from node.workers.stopping import leave_if_stopping
+from workers.storage.volume.folders import owner_folder
+
+INDEX, TREE = "index", "tree"
+RAW = 32
+Index = mmap.mmap | bytes
+
+
+class Absent(Refusal):
+    """A chunk is not in the store, or was damaged there."""
+
+    def __init__(self, digest: str) -> None:
+        super().__init__(
+            "files_missing",
+            f"the chunk {digest[:16]} of the files is missing or damaged",
+            status=409,
+            hint="deploy again from the folder that has the files: that sends what is missing",
+        )
+
+
+class Store:
+    """The store of one owner. Several processes may use it at the same time."""
+
+    def __init__(self, root: Path, of_owner: Path | None = None) -> None:
+        self.root = root
+        # The store beside the volumes. For a person of another site that is the one of the whole site.
+        self._of_owner = of_owner or root
+        # The last shared chunk: the next small file lies in it, too.
+        self._shared = ("", b"")
+
+    @classmethod
+    def of(cls, home: Path, owner_did: str) -> Store:
+        """Return the store of an owner, which may have no files yet."""
+        own, whole = (
+            owner_folder(home, did) / FILES_VOLUME for did in (owner_did, keeper_parts(owner_did)[0])
+        )
+        return cls(own, whole)
+
+    @property
+    def web(self) -> Path:
+        """The folder of downloaded files."""
+        return self.root / "web"
+
+    @property
+    def size(self) -> int:
+        """The bytes that count for the owner's limit."""
+        return _size_in(self.root) + self._size_of_others()
+
+    def _size_of_others(self) -> int:
+        """Return the size of the stores of the owning site's other people: the limit counts for all of them."""
+        owner = self._of_owner.parent
+        stores = {self._of_owner, *owner.parent.glob(f"{owner.name}-*/{self.root.name}")} - {self.root}
+        return sum(map(_size_in, stores))
+
+    @classmethod
+    def having(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Store:
+        """Return the store that has a bundle for an owner: their own, or the one of this node, which all share."""
+        own, shared = cls.of(home, owner_did), cls.of(home, node_did)
+        return shared if not own.has(digest) and shared.has(digest) else own
+
+    def missing(self, digests: Iterable[str]) -> list[str]:
+        """Return those chunks that are not here. The others stay for a while, even if nothing refers to them yet."""
+        found = []
+        for digest in dict.fromkeys(digests):
+            try:
+                os.utime(self._chunk(digest))
+            except FileNotFoundError:
+                found.append(digest)
+        return found
+
+    def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
+        """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
+        digest = digest_of(data)
+        if wanted is not None and digest not in wanted:
+            return ""
+        self._keep({digest: data})
+        return digest
+
+    def add_all(self, chunks: Sequence[bytes]) -> list[str]:
+        """Store chunks and return their digests. If the owner has no room for all, none is stored."""
+        digests = [digest_of(data) for data in chunks]
+        self._keep(dict(zip(digests, chunks, strict=True)))
+        return digests
+
+    def _keep(self, chunks: Mapping[str, bytes]) -> None:
+        if (size := max(map(len, chunks.values()), default=0)) > BUNDLE_CHUNK_BYTES:
+            raise Refusal("part_too_large", f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}")
+        new = {place: data for digest, data in chunks.items() if not (place := self._chunk(digest)).exists()}
+        if new:
+            self._count(sum(map(len, new.values())))
+        for place, data in new.items():
+            with written(place) as file:
+                _write(file, data)
+
+    def read(self, digest: str) -> bytes:
+        """Return a chunk; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
+        leave_if_stopping()  # every long copy of files passes here
+        place = self._chunk(digest)
+        try:
+            data = place.read_bytes()
+        except FileNotFoundError:
+            raise Absent(digest) from None
+        if digest_of(data) != digest:
+            place.unlink(missing_ok=True)
+            raise Absent(digest)
+        return data
+
+    def bundle(self, digest: str) -> Bundle:
+        """Return the first document of a bundle; raise Absent or Unfit."""
+        return Bundle.parse(self.read(digest))
+
+    def entries(self, digest: str) -> Iterator[Entry]:
+        """Yield the entries of a bundle; raise Absent or Unfit."""
+        return self.bundle(digest).read(
+            self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes
+        )
+
+    def complete(self, digest: str) -> Bundle:
+        """Check that a bundle is here with all its chunks, and keep it. Raise Absent or Unfit."""
+        bundle = self.bundle(digest)
+        names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
+        for chunk, size in sized_chunks(self.entries(digest)):
+            names.add(bytes.fromhex(chunk))
+            try:
+                status = self._chunk(chunk).stat()
+            except FileNotFoundError:
+                raise Absent(chunk) from None
+            if status.st_size != size:
+                self._chunk(chunk).unlink(missing_ok=True)
+                raise Absent(chunk)
+        with written(self.place(digest) / INDEX) as file:
+            _write(file, b"".join(sorted(names)))
+        return bundle
+
+    def verify(self, digest: str) -> None:
+        """Read all chunks of a bundle; raise Absent for the first that is missing or damaged."""
+        for chunk, _ in sized_chunks(self.entries(digest)):
+            self.read(chunk)
+
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of a file; raise Absent if a chunk is missing."""
+        if entry.within is None:
+            yield from map(self.read, entry.chunks)
+            return
+        digest, at = entry.within
+        if self._shared[0] != digest:
+            self._shared = (digest, self.read(digest))
+        yield self._shared[1][at : at + entry.size]
+
+    def file(self, digest: str, path: str, most_bytes: int) -> bytes | None:
+        """Return the content of a file in a bundle; None if there is none, or it has more than `most_bytes`."""
+        wanted = posixpath.normpath(path)
+        for entry in self.entries(digest):
+            if entry.type == FILE and text_of(entry.path) == wanted:
+                return None if entry.size > most_bytes else b"".join(self.content(entry))
+        return None
+
+    def has(self, digest: str) -> bool:
+        """Say whether a complete bundle is here, and keep it for a while."""
+        try:
+            os.utime(self.place(digest) / INDEX)
+        except FileNotFoundError:
+            return False
+        return True
+
+    def files_of(self, digest: str) -> list[Path]:
+        """Return the files that make up a bundle in this store; none if it is not here with all its chunks."""
+        place = self.place(digest) / INDEX
+        with _index(place) as index:
+            chunks = [self._chunk(index[at : at + RAW].hex()) for at in range(0, len(index), RAW)]
+        return [*chunks, place] if chunks and all(chunk.exists() for chunk in chunks) else []
+
+    def holds(self, digest: str, chunk: str) -> bool:
+        """Say whether a chunk belongs to a complete bundle."""
+        with _index(self.place(digest) / INDEX) as index:
+            return _lists(index, chunk)
+
+    def place(self, digest: str) -> Path:
+        """Return the folder of a bundle."""
+        return self.root / "bundles" / _named(digest)
+
+    def trees(self) -> list[Path]:
+        """Return the trees of the bundles, the last used first."""
+        names = sorted(self._bundles(), key=lambda name: -_asked_at(self.place(name) / INDEX))
+        return [tree for name in names if (tree := self.place(name) / TREE).exists()]
+
+    def drop_chunks(self, digest: str) -> None:
+        """Delete the chunks of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
+        with ExitStack() as stack:
+            others = self._indexes(stack, but=digest)
+            own = stack.enter_context(_index(self.place(digest) / INDEX))
+            for at in range(0, len(own), RAW):
+                chunk = own[at : at + RAW].hex()
+                if not any(_lists(other, chunk) for other in others):
+                    self._chunk(chunk).unlink(missing_ok=True)
+
+    def take(self, other: Path, digest: str) -> None:
+        """Get a complete bundle from the store in the folder `other`. Both then share the chunks on the disk."""
+        store = Store(other)
+        with _index(store.place(digest) / INDEX) as index:
+            names = [index[at : at + RAW].hex() for at in range(0, len(index), RAW)]
+        for chunk in names:
+            place = self._chunk(chunk)
+            if not place.exists():
+                self._count(store._chunk(chunk).stat().st_size)
+                place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                with suppress(FileExistsError):
+                    place.hardlink_to(store._chunk(chunk))
+        self.complete(digest)
+
+    def clean(self, used: Collection[str], older_s: float) -> None:
+        """Delete bundles and downloads that are not `used`, and chunks of no bundle, if nobody asked for them lately.
+
+        `older_s`: for how many seconds.
+        """
+        before = time.time() - older_s
+        for name in self._bundles():
+            if name not in used and _asked_at(self.place(name) / INDEX) < before:
+                (self.place(name) / INDEX).unlink(missing_ok=True)
+                shutil.rmtree(self.place(name), ignore_errors=True)
+        for path in self.web.glob("*-*"):
+            if path.name.partition(".")[0].replace("-", ":") not in used and _asked_at(path) < before:
+                path.unlink(missing_ok=True)
+        size = 0
+        with ExitStack() as stack:
+            kept = self._indexes(stack)
+            for path in (self.root / "parts").glob("*/*"):
+                with suppress(FileNotFoundError):
+                    status = path.stat()
+                    needed = is_digest(path.name) and any(_lists(index, path.name) for index in kept)
+                    if status.st_mtime >= before or needed:
+                        size += status.st_size
+                    else:
+                        path.unlink()
+        if self.root.exists():
+            self._count(size, anew=True)
+
+    def _indexes(self, stack: ExitStack, but: str = "") -> list[Index]:
+        names = [name for name in self._bundles() if name != but]
+        return [stack.enter_context(_index(self.place(name) / INDEX)) for name in names]
+
+    def _bundles(self) -> list[str]:
+        try:
+            return [path.name for path in (self.root / "bundles").iterdir() if is_digest(path.name)]
+        except FileNotFoundError:
+            return []
+
+    def _chunk(self, digest: str) -> Path:
+        return self.root.joinpath("parts", _named(digest)[:2], digest)
+
+    def _count(self, size: int, *, anew: bool = False) -> None:
+        """Add to the size of all chunks. Raise Refusal if the owner may not store more."""
+        self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = os.open(self.root / "size", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            before = 0 if anew else int(os.pread(file, 20, 0) or 0)
+            held = before + self._size_of_others()
+            if not anew and held + size > NUMBERS.files_of_owner_max_bytes:
+                most = NUMBERS.files_of_owner_max_bytes
+                raise Refusal(
+                    "files_full",
+                    f"your files on this site have {held} bytes; with this chunk they have more than {most}",
+                    status=413,
+                    hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
+                )
+            os.pwrite(file, f"{before + size:<20}".encode(), 0)
+        finally:
+            os.close(file)
+
+
+def stores(home: Path) -> list[Path]:
+    """Return the folders of all stores on this machine."""
+    return list((home / "work" / "volumes").glob(f"*/{FILES_VOLUME}"))
+
+
+@contextmanager
+def _index(path: Path) -> Iterator[Index]:
+    """Give the sorted names of a bundle's chunks; none if the bundle is not complete."""
+    try:
+        file = path.open("rb")
+    except FileNotFoundError:
+        yield b""
+        return
+    with file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as names:
+        yield names
+
+
+def _lists(index: Index, chunk: str) -> bool:
+    wanted, count = bytes.fromhex(chunk), len(index) // RAW
+    at = bisect_left(range(count), wanted, key=lambda number: index[number * RAW : (number + 1) * RAW])
+    return at < count and index[at * RAW : (at + 1) * RAW] == wanted
+
+
+@contextmanager
+def written(place: Path) -> Iterator[int]:
+    """Give a new file that takes its place when it is complete. A missing folder is made."""
+    new, flags = place.with_name(f".new-{uuid.uuid4().hex}"), os.O_RDWR | os.O_CREAT | os.O_EXCL
+    try:
+        file = os.open(new, flags, 0o600)
+    except FileNotFoundError:
+        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = os.open(new, flags, 0o600)
+    try:
+        yield file
+        new.replace(place)
+    except BaseException:
+        new.unlink()
+        raise
+    finally:
+        os.close(file)
+
+
+def _write(file: int, data: bytes) -> None:
+    view = memoryview(data)
+    while view:
+        view = view[os.write(file, view) :]
+
+
+def _size_in(root: Path) -> int:
+    try:
+        return int((root / "size").read_bytes() or 0)
+    except FileNotFoundError:
+        return 0
+
+
+def _named(digest: str) -> str:
+    if not is_digest(digest):
+        raise Refusal("invalid_request", f"{digest[:80]!r} is no digest", hint="64 hex digits in lower case")
+    return digest
+
+
+def _asked_at(path: Path) -> float:
+    try:
+        return path.stat().st_mtime
+    except FileNotFoundError:
+        return 0.0

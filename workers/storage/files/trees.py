@@ -1,0 +1,162 @@
+"""Bundles as files again: a folder that containers mount, or an archive that is unpacked inside one."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import shutil
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from deployments.spec.formats.archives import dated, gathered
+from deployments.spec.formats.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    LINK,
+    Entry,
+    nanoseconds_of,
+    text_of,
+)
+from workers.executors.order import BEGINS, Inside
+from workers.storage.files.seeds import User, seed_note
+from workers.storage.files.store import TREE, Store
+
+TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
+
+
+def readable(mode: int) -> int:
+    """Return the mode with which everybody in a container can read what its owner can read."""
+    return mode | (mode >> 6 & 0o5) * 0o11
+
+
+def tree_of(store: Store, digest: str) -> Path:
+    """Return the file or folder of a complete bundle, made when it is first needed. Raise Absent or Unfit.
+
+    It is mounted read-only, so all containers share it.
+    """
+    place = store.place(digest) / TREE
+    if place.exists():
+        return place
+    top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
+    new = top / TREE
+    try:
+        folders: list[tuple[Path, Entry]] = []
+        single = store.bundle(digest).type == FILE
+        for entry in store.entries(digest):
+            path = new if single or not entry.steps else new / text_of(entry.path)
+            if entry.type == FOLDER:
+                path.mkdir(0o700)
+                folders.append((path, entry))
+                continue
+            if entry.type == LINK:
+                path.symlink_to(text_of(entry.to))
+            else:
+                _write(store, entry, path)
+                path.chmod(_given(path, entry))
+            _date(path, entry)
+        for path, entry in reversed(folders):
+            # A site that is not root must be able to delete it again.
+            path.chmod(_given(path, entry) | (0o700 if os.geteuid() else 0))
+            _date(path, entry)
+        with suppress(OSError):  # another thread was quicker
+            new.rename(place)
+    finally:
+        shutil.rmtree(top, ignore_errors=True)
+    return place
+
+
+def archive(
+    store: Store,
+    digest: str,
+    destination: str,
+    inside: Inside,
+    entries: Iterable[Entry] | None = None,
+    *,
+    own: bool = False,
+) -> Iterator[bytes]:
+    """Return a tar archive that puts the bundle, or some `entries` of it, at the absolute path `destination`.
+
+    The files belong to `owner_of`, and with `own` to the container's user.
+    """
+    return gathered(_entries(store, digest, destination, inside, entries, own=own))
+
+
+def _entries(
+    store: Store, digest: str, destination: str, inside: Inside, entries: Iterable[Entry] | None, *, own: bool
+) -> Iterator[bytes]:
+    top = posixpath.normpath(destination).strip("/")
+    single, now = store.bundle(digest).type == FILE, str(int(time.time()))
+    for entry in store.entries(digest) if entries is None else entries:
+        # A single file gets the name of the destination, not its own.
+        info = tarfile.TarInfo(top if single or not entry.steps else f"{top}/{text_of(entry.path)}")
+        info.type, info.size = TYPES[entry.type], entry.size
+        dated(info, entry.modified or now)
+        info.mode = 0o777 if entry.type == LINK else entry.mode
+        info.linkname = text_of(entry.to)
+        info.uid, info.gid = inside.user if own else owner_of(entry, inside.user)
+        yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+        yield from store.content(entry)
+        yield b"\0" * (-entry.size % tarfile.BLOCKSIZE)
+    yield b"\0" * tarfile.RECORDSIZE
+
+
+def owner_of(entry: Entry, user: User) -> User:
+    """Return the owner that an entry names. Without one: root for what everybody may read, and else the `user`."""
+    if entry.owner is not None:
+        return entry.owner
+    return (0, 0) if entry.mode & 0o004 or entry.type == LINK else user
+
+
+def beginning(store: Store, digest: str, volume: Path, inside: Inside) -> Iterator[bytes]:
+    """Yield the archive for a new volume, and note which bundle the volume has."""
+    yield from archive(store, digest, BEGINS, inside)
+    seed_note(volume, store, digest, inside.user)
+
+
+def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
+    """Yield guesses at the `wanted` chunks of these entries, from the same paths in the tree of another bundle."""
+    shared, data = "", bytearray()
+    for entry in entries:
+        if entry.within is None:
+            if any(map(wanted, entry.chunks)):
+                yield from _pieces(tree, entry)
+        elif wanted(entry.within[0]):
+            if entry.within[0] != shared:
+                yield bytes(data)
+                shared, data = entry.within[0], bytearray()
+            data[entry.within[1] :] = b"".join(_pieces(tree, entry))
+    yield bytes(data)
+
+
+def _pieces(tree: Path, entry: Entry) -> Iterator[bytes]:
+    path = tree / text_of(entry.path) if tree.is_dir() else tree
+    with suppress(OSError):
+        if path.stat().st_size == entry.size:
+            with path.open("rb") as file:
+                yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
+
+
+def _date(path: Path, entry: Entry) -> None:
+    if entry.modified:
+        os.utime(path, ns=(nanoseconds_of(entry.modified),) * 2, follow_symlinks=False)
+
+
+def _write(store: Store, entry: Entry, path: Path) -> None:
+    with path.open("xb") as file:
+        for data in store.content(entry):
+            file.write(data)
+
+
+def _given(path: Path, entry: Entry) -> int:
+    """Give a file or folder to its owner, and return its mode. If the site cannot, everybody may read it."""
+    if entry.owner is not None:
+        with suppress(OSError):
+            os.chown(path, *entry.owner)
+            return entry.mode
+    return readable(entry.mode)

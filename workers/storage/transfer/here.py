@@ -1,0 +1,68 @@
+"""Starts the program of a transfer on a volume of this machine."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from django.conf import settings
+from docker.types import Mount
+
+from deployments.outside import Command, Terminal
+from deployments.rules.browsing import SEED
+from node.models import Volume
+from workers.executors.docker import browse
+from workers.executors.docker.folders import ENGINE
+from workers.storage.browse.here import Files, program_text, request
+from workers.storage.browse.room import room_of
+from workers.storage.transfer.frames import BYTES_MAX
+from workers.storage.volume.folders import folder_of, made, seed_of
+
+MODULES: Final = (
+    "browse.tree",
+    *(f"transfer.{name}" for name in ("frames", "listing", "content", "writer", "program")),
+)
+
+
+def end_in(volume: Volume, command: Command) -> Terminal:
+    """Send or receive a volume."""
+    folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
+    seed = seed_of(folder)
+    if command.argv == (SEED,):
+        return Files(request(command, record=str(seed)), ("-c", program_text(MODULES)))
+    told: dict[str, object] = {"seed": _digest(seed)}
+    folders = {"root": folder}
+    if command.files == "receive":
+        told |= {"room": room_of(volume, made(folder).parent), "counted": volume.used_bytes}
+        if volume.becomes and (base := folder.with_name(volume.becomes)).is_dir():
+            folders["base"] = base
+    return program_on(folders, command, told)
+
+
+def program_on(
+    folders: Mapping[str, Path], command: Command, told: Mapping[str, object], *, as_root: bool = True
+) -> Terminal:
+    """Start the program on its `root` and `base`. For files of other users, a site without root needs the engine."""
+    text, receives = program_text(MODULES), command.files == "receive"
+    if not as_root or os.geteuid() == 0 or not ENGINE.availability().available:
+        return Files(
+            request(command, **told, **{name: str(path) for name, path in folders.items()}), ("-c", text)
+        )
+    inside = {name: f"{browse.PLACE}/{name}" for name in folders}
+    # Unlike a bind, such a mount does not make the folder again if the volume has just been deleted.
+    mounts = [
+        Mount(inside[name], str(path), "bind", read_only=not receives or name == "base")
+        for name, path in folders.items()
+    ]
+    return browse.Beside(ENGINE, request(command, **told, **inside), text, mounts=mounts)
+
+
+def _digest(seed: Path) -> str:
+    """Return the hash of the record of a volume's first files; empty if there is none that can travel."""
+    try:
+        return hashlib.sha256(seed.read_bytes()).hexdigest() if seed.stat().st_size <= BYTES_MAX else ""
+    except FileNotFoundError:
+        return ""

@@ -1,0 +1,53 @@
+"""Remembers which files of a transfer are equal at both ends, so that no later pass reads them."""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from workers.storage.transfer.listing import Entry
+
+KEY_BYTES: Final = 16
+
+
+class Known:
+    """The pairs of stamps at which a file had the same hashes at both ends.
+
+    A change at either end changes a stamp, so no pair ever becomes untrue. A crash of a machine may lose content and
+    keep its stamp, so each pair holds for one start of both (`boots`). If the file is lost, the next pass hashes more.
+    """
+
+    def __init__(self, path: Path, boots: str) -> None:
+        self._path, self._boots = path, boots
+        data = b""
+        with suppress(FileNotFoundError):
+            data = path.read_bytes()
+        self._before = {data[at : at + KEY_BYTES] for at in range(0, len(data), KEY_BYTES)}
+        self._now: set[bytes] = set()
+        self._whole = len(data) // KEY_BYTES * KEY_BYTES
+
+    def _key(self, source: Entry, stamp: str) -> bytes:
+        return hashlib.sha256(ascii((self._boots, source.path, source.stamp, stamp)).encode()).digest()[
+            :KEY_BYTES
+        ]
+
+    def has(self, source: Entry, stamp: str) -> bool:
+        """Say whether a file equals its copy with this stamp."""
+        if known := (key := self._key(source, stamp)) in self._before:
+            self._now.add(key)
+        return known
+
+    def add(self, pairs: list[tuple[Entry, str]]) -> None:
+        """Note files with the stamps of their equal copies."""
+        keys = [self._key(*pair) for pair in pairs]
+        self._now.update(keys)
+        with self._path.open("ab") as file:
+            file.truncate(self._whole)  # a kill may have cut the last key off
+            self._whole += file.write(b"".join(keys))
+
+    def prune(self) -> None:
+        """After a whole pass, forget the pairs that it has not met."""
+        self._before, self._now = self._now, set()
+        self._whole = self._path.write_bytes(b"".join(self._before))

@@ -1,0 +1,201 @@
+"""The list of the files of a volume, and the way to each of them that follows no link.
+
+A path is text with one character for each of its bytes, so that every name travels and both ends sort alike.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NamedTuple
+
+from workers.storage.browse.tree import FOLDER, MODE_BITS, Fault, shown
+
+# Files are compared and sent in pieces, and of a piece only the blocks that differ. A block is a database's page.
+PIECE_BYTES: Final = 1 << 20
+BLOCK_BYTES: Final = 8 << 10
+SUM_BYTES: Final = 16
+PATH_MAX: Final = 4_096
+DEPTH_MAX: Final = 400
+SPANS_MAX: Final = 1_000
+KINDS: Final = {stat.S_IFDIR: "folder", stat.S_IFREG: "file", stat.S_IFLNK: "link", stat.S_IFIFO: "pipe"}
+# The errors of a name that has gone or become something else since it was listed.
+GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+class Entry(NamedTuple):
+    """A name in a volume; the empty path is the volume itself.
+
+    `kind` is one of KINDS, `hard` for a further name of the file `to`, or `other`. `stamp` changes with the content of
+    a file, for certain if the file is `settled`. `spans` are the ranges of pieces in which a sparse file has data.
+    """
+
+    path: str
+    kind: str
+    mode: int
+    uid: int
+    gid: int
+    mtime_ns: int
+    size: int = 0
+    to: str = ""
+    stamp: str = ""
+    settled: bool = False
+    spans: list[tuple[int, int]] | None = None
+
+
+def ranges_of(entry: Entry | None) -> list[range]:
+    """Return the numbers of the pieces in which a file may have data."""
+    if entry is None:
+        return []
+    count = -(-entry.size // PIECE_BYTES)
+    return (
+        [range(count)]
+        if entry.spans is None
+        else [range(begin, min(end, count)) for begin, end in entry.spans]
+    )
+
+
+def steps_of(path: str) -> list[bytes]:
+    """Return the names on a path. Raise Fault unless it leads straight down from the volume."""
+    steps = path.encode("latin-1", "replace").split(b"/") if path else []
+    if len(path) > PATH_MAX or len(steps) > DEPTH_MAX:
+        limits = f"{PATH_MAX} bytes or {DEPTH_MAX} folders"
+        raise Fault("too_deep", f"the path {named(path)} has more than {limits}")
+    if "\0" in path or max(path, default="") > "\xff" or not {b"", b".", b".."}.isdisjoint(steps):
+        raise Fault("malformed", f"{named(path)} is no path in a volume")
+    return steps
+
+
+def named(path: str) -> str:
+    """Return a path for people."""
+    return shown("/" + path.encode("latin-1", "replace").decode(errors="replace"))
+
+
+def mode_kept(kind: str, mode: int) -> int:
+    """Return the bits of a mode that a copy has. The one for the group of a folder's new files gives no rights."""
+    return mode & (MODE_BITS | stat.S_ISGID if kind == "folder" else MODE_BITS)
+
+
+def stamp_of(status: os.stat_result) -> str:
+    """Return what changes with the content of a file. No program can set the time of a file's last change back."""
+    return f"{status.st_ino}.{status.st_ctime_ns}.{status.st_mtime_ns}.{status.st_size}"
+
+
+def folder_at(root: int, steps: list[bytes]) -> int:
+    """Open a folder of the volume."""
+    handle = os.dup(root)
+    for step in steps:
+        try:
+            below = os.open(step, FOLDER, dir_fd=handle)
+        finally:
+            os.close(handle)
+        handle = below
+    return handle
+
+
+@contextmanager
+def pinned(folder: int, name: bytes, kind: str) -> Iterator[str]:
+    """Yield a path that means the file of this name for certain. FileNotFoundError unless it is of this kind.
+
+    A workload may put a link or a device in its place at any time, and root must never open one.
+    """
+    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    try:
+        if KINDS.get(stat.S_IFMT(os.fstat(handle).st_mode)) != kind:
+            raise FileNotFoundError(errno.ENOENT, f"it is no {kind}", name)
+        yield f"/proc/self/fd/{handle}"
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def opened(folder: int, name: bytes, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Open a plain file."""
+    with pinned(folder, name, "file") as path:
+        handle = os.open(path, flags | os.O_CLOEXEC)
+    try:
+        yield handle
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def unless_gone() -> Iterator[None]:
+    """Leave the block if its file has gone or has become something else."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in GONE:
+            raise
+
+
+def walk(
+    folder: int, alive: Callable[[], None], above: str = ""
+) -> Iterator[tuple[str, int, bytes, os.stat_result]]:
+    """Yield the path, folder, name and status of everything below a folder, sorted, and a folder before its content."""
+    for name in sorted(map(os.fsencode, os.listdir(folder))):  # noqa: PTH208 - a Path has no open folder
+        alive()
+        path = above + name.decode("latin-1")
+        with unless_gone():
+            status = os.stat(name, dir_fd=folder, follow_symlinks=False)  # noqa: PTH116
+            yield path, folder, name, status
+            if stat.S_ISDIR(status.st_mode):
+                steps_of(path)
+                below = os.open(name, FOLDER, dir_fd=folder)
+                try:
+                    yield from walk(below, alive, f"{path}/")
+                finally:
+                    os.close(below)
+
+
+def entries(root: int, alive: Callable[[], None], settled_ns: int = 0) -> Iterator[Entry]:
+    """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`."""
+    first: dict[int, str] = {}
+    yield _entry("", os.fstat(root))
+    for path, folder, name, status in walk(root, alive):
+        entry = _entry(path, status)
+        with unless_gone():
+            if entry.kind == "link":
+                entry = entry._replace(to=os.readlink(name, dir_fd=folder).decode("latin-1"))
+            elif (
+                entry.kind == "file" and status.st_nlink > 1 and first.setdefault(status.st_ino, path) != path
+            ):
+                entry = entry._replace(kind="hard", to=first[status.st_ino])
+            elif entry.kind == "file":
+                sparse = status.st_size > max(PIECE_BYTES, status.st_blocks * 512)
+                entry = entry._replace(
+                    size=status.st_size,
+                    stamp=stamp_of(status),
+                    settled=status.st_ctime_ns < settled_ns,
+                    spans=_spans(folder, name) if sparse else None,
+                )
+            yield entry
+
+
+def _entry(path: str, status: os.stat_result) -> Entry:
+    kind = KINDS.get(stat.S_IFMT(status.st_mode), "other")
+    return Entry(path, kind, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, status.st_mtime_ns)
+
+
+def _spans(folder: int, name: bytes) -> list[tuple[int, int]]:
+    """Return the ranges of the pieces with data. If there are too many, the last one reaches to the end."""
+    spans: list[tuple[int, int]] = []
+    with opened(folder, name) as handle:
+        end, last = 0, -(-os.fstat(handle).st_size // PIECE_BYTES)
+        while end < last:
+            begin, stop = end, last
+            try:
+                data = os.lseek(handle, end * PIECE_BYTES, os.SEEK_DATA)
+            except OSError as error:
+                if error.errno == errno.ENXIO:  # only a hole follows
+                    break
+            else:
+                begin = data // PIECE_BYTES
+                with suppress(OSError):
+                    stop = -(-os.lseek(handle, data, os.SEEK_HOLE) // PIECE_BYTES)
+            end = max(stop, begin + 1) if len(spans) < SPANS_MAX - 1 else last
+            spans.append((begin, end))
+    return spans

@@ -1,0 +1,317 @@
+"""The program at each end of a transfer. It answers one frame after the other, until its input ends.
+
+Like `workers.storage.browse.program` it uses only the standard library, and may run as root in a container. Its
+argument is a JSON document. The `act` is send or receive, and `root` is the volume. A receiver has `room` and
+`counted`, as `writer.Room` explains, and may have the volume that it replaces as its `base`. `seed` is the hash of the
+record of the files with which the volume began. With `record` in place of `root`, the program works on that record.
+
+A request is a list: the name of a method below, and its arguments. An answer is {"is": ..} or {"error": ..}.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import io
+import itertools
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from workers.storage.browse.tree import FOLDER, NS, Fault
+from workers.storage.transfer.content import digest_of, piece_of, runs_of, sums_bytes, sums_of
+from workers.storage.transfer.frames import ALIVE, BYTES_MAX, Frame, frame, frame_from
+from workers.storage.transfer.listing import (
+    PIECE_BYTES,
+    Entry,
+    entries,
+    folder_at,
+    opened,
+    ranges_of,
+    stamp_of,
+    steps_of,
+    unless_gone,
+)
+from workers.storage.transfer.writer import Writer
+
+ALIVE_S: Final = 1.0
+LOOK_S: Final = 0.005
+PAGE_ENTRIES: Final = 2_000
+PAGE_CHARS: Final = 1 << 20
+# The coarsest clock of a file system. A file that changed within it may change again and keep its stamp.
+TICK_NS: Final = 2 * NS
+
+
+class Output:
+    """Writes frames, and an empty one each second while the work is long."""
+
+    def __init__(self) -> None:
+        self._at = time.monotonic()
+
+    def put(self, data: bytes) -> None:
+        """Write a frame."""
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+        self._at = time.monotonic()
+
+    def alive(self) -> None:
+        """Say that the work goes on, if it is time to."""
+        if time.monotonic() - self._at > ALIVE_S:
+            self.put(ALIVE)
+
+
+class Volume:
+    """The work on the volume that both ends share."""
+
+    def __init__(self, root: int, alive: Callable[[], None]) -> None:
+        self._root, self._alive = root, alive
+        self._entries: Iterator[Entry] = iter(())
+        self._listed = hashlib.sha256()
+
+    def begin(self, _: bytes, settle: bool) -> Frame:
+        """Begin a list of the files. Without `settle`, none of them counts as settled."""
+        settled_ns = time.time_ns() - TICK_NS if settle else 0
+        if settle:
+            # A write to a mapped page changes the stamp only if the page was clean.
+            self.flush(b"")
+        self._entries, self._listed = entries(self._root, self._alive, settled_ns), hashlib.sha256()
+        return None, b""
+
+    def page(self, _: bytes) -> Frame:
+        """Return the next entries; none at the end."""
+        page, chars = [], 0
+        for entry in itertools.islice(self._entries, PAGE_ENTRIES):
+            page.append(entry)
+            self._listed.update(_state(entry))
+            chars += len(entry.path) + len(entry.to) + 32 * len(entry.spans or ())
+            if chars > PAGE_CHARS:
+                break
+        return page, b""
+
+    def again(self, _: bytes) -> Frame:
+        """Return whether the volume is still as it was listed, and a hash of its names, links and sizes."""
+        state, shape = hashlib.sha256(), hashlib.sha256()
+        for entry in entries(self._root, self._alive):
+            state.update(_state(entry))
+            if entry.kind != "other":
+                shape.update(ascii((entry.path, entry.kind, entry.size, entry.to)).encode())
+        return [state.digest() == self._listed.digest(), shape.hexdigest()], b""
+
+    def flush(self, _: bytes) -> Frame:
+        """Bring the file system to its disk. A child does it, because that may take long."""
+        if not (child := os.fork()):
+            try:
+                os._exit(_sync(self._root))
+            finally:
+                os._exit(1)
+        while not (ended := os.waitpid(child, os.WNOHANG))[0]:
+            self._alive()
+            time.sleep(LOOK_S)
+        if ended[1]:
+            raise Fault("failed", "the files cannot be brought to the disk")
+        return None, b""
+
+    @contextmanager
+    def file(self, path: str) -> Iterator[int]:
+        """Open a file for reading."""
+        self._alive()
+        *above, name = steps_of(path)
+        folder = folder_at(self._root, above)
+        try:
+            with opened(folder, name) as handle:
+                yield handle
+        finally:
+            os.close(folder)
+
+
+def _state(entry: Entry) -> bytes:
+    return ascii(entry._replace(settled=False, spans=None)[:]).encode()
+
+
+def _sync(folder: int) -> int:
+    try:
+        import ctypes  # an interpreter may lack it
+    except ImportError:
+        os.sync()
+        return 0
+    return int(ctypes.CDLL(None).syncfs(folder) != 0)
+
+
+def _demand_small(pieces: list[list[Any]]) -> None:
+    if sum(piece[2] for piece in pieces) > BYTES_MAX:
+        raise Fault("malformed", f"a request asks for more than {BYTES_MAX} bytes")
+
+
+class Sender(Volume):
+    """The source, which is only read."""
+
+    def read(self, body: bytes, pieces: list[list[Any]]) -> Frame:
+        """Return what the target lacks of each piece, its hash, and the file's stamp afterwards; None if it is gone.
+
+        The body has the target's sums of the pieces that it has.
+        """
+        _demand_small(pieces)
+        told: list[Any] = []
+        sums, data = io.BytesIO(body), list[bytes]()
+        for path, number, length, summed in pieces:
+            there = sums.read(sums_bytes(length) if summed else 0)
+            told.append(None)
+            with unless_gone(), self.file(path) as handle:
+                piece = piece_of(handle, number, length)
+                runs = runs_of(piece, there)
+                told[-1] = [runs, digest_of(piece) if runs else "", stamp_of(os.fstat(handle))]
+                data += [piece[begin:end] for begin, end in runs]
+        return told, b"".join(data)
+
+
+class Receiver(Volume):
+    """The target."""
+
+    def __init__(self, root: int, alive: Callable[[], None], document: dict[str, Any]) -> None:
+        super().__init__(root, alive)
+        left, why = document["room"]
+        self._writer, self._base = Writer(root, alive, left, why, document["counted"]), document.get("base")
+        # The program of the pass before may still be ending.
+        until = time.monotonic() + ALIVE_S
+        while time.monotonic() < until:
+            with suppress(BlockingIOError):
+                fcntl.flock(root, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(LOOK_S)
+        raise Fault("busy", "an earlier connection still writes to the copy")
+
+    def clone(self, _: bytes) -> Frame:
+        """Begin with the files of the volume that the copy replaces, so that only what differs from them travels."""
+        if self._base:
+            base = Volume(root := os.open(self._base, FOLDER), self._alive)
+            for entry in entries(root, self._alive):
+                if entry.path and entry.kind in ("folder", "file", "hard"):
+                    with suppress(FileExistsError), unless_gone():
+                        self._writer.make(entry)
+                        if entry.size:
+                            self._fill(entry, base)
+        return None, b""
+
+    def _fill(self, entry: Entry, base: Volume) -> None:
+        self._writer.resize(entry.path, entry.size)
+        for number in itertools.chain(*ranges_of(entry)):
+            with base.file(entry.path) as handle:
+                piece = piece_of(handle, number, min(PIECE_BYTES, entry.size - number * PIECE_BYTES))
+            runs = [(begin, piece[begin:end]) for begin, end in runs_of(piece, b"")]
+            self._writer.write(entry.path, number, len(piece), runs, digest_of(piece))
+
+    def sums(self, _: bytes, pieces: list[list[Any]]) -> Frame:
+        """Return the hashes of the blocks of pieces."""
+        _demand_small(pieces)
+        found = []
+        for path, number, length in pieces:
+            with self.file(path) as handle:
+                found.append(sums_of(piece_of(handle, number, length)))
+        return None, b"".join(found)
+
+    def change(self, body: bytes, steps: list[list[Any]], owners: bool) -> Frame:
+        """Take steps of `Writer`, and return the stamp of each entry that is finished. The body has what they write."""
+        data, stamps = io.BytesIO(body), []
+        for step, *given in steps:
+            self._alive()
+            if step == "remove":
+                self._writer.remove(*given)
+            elif step == "make":
+                self._writer.make(Entry(*given))
+            elif step == "resize":
+                self._writer.resize(*given)
+            elif step == "write":
+                path, number, length, runs, digest = given
+                written = [(begin, data.read(end - begin)) for begin, end in runs]
+                self._writer.write(path, number, length, written, digest)
+            else:
+                stamps.append(self._writer.finish(Entry(*given), owners))
+        return stamps, b""
+
+
+class Record:
+    """The record of the files with which a volume began. It is outside of the volume, and the site's user owns it."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def recall(self, _: bytes) -> Frame:
+        """Return it, or nothing if there is none that can travel."""
+        with suppress(FileNotFoundError):
+            if self._path.stat().st_size <= BYTES_MAX:
+                return None, self._path.read_bytes()
+        return None, b""
+
+    def note(self, body: bytes) -> Frame:
+        """Replace it, or delete it for an empty one."""
+        if body:
+            self._path.parent.parent.mkdir(mode=0o700, exist_ok=True)
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            unfinished = self._path.with_name(f".{self._path.name}")
+            unfinished.write_bytes(body)
+            unfinished.replace(self._path)
+        else:
+            self._path.unlink(missing_ok=True)
+        return None, b""
+
+
+def _methods(document: dict[str, Any], out: Output) -> dict[str, Callable[..., Frame]]:
+    sends = document["act"] == "send"
+    if "record" in document:
+        record = Record(Path(document["record"]))
+        return {"recall": record.recall} if sends else {"note": record.note}
+    root = os.open(document["root"], FOLDER)
+    end: Volume
+    own: dict[str, Callable[..., Frame]]
+    if sends:
+        end = Sender(root, out.alive)
+        own = {"read": end.read}
+    else:
+        end = Receiver(root, out.alive, document)
+        own = {"clone": end.clone, "sums": end.sums, "change": end.change}
+    return {"begin": end.begin, "page": end.page, "again": end.again, "flush": end.flush, **own}
+
+
+def _read(size: int) -> bytes:
+    data = sys.stdin.buffer.read(size)
+    if len(data) < size:
+        raise EOFError
+    return data
+
+
+def _serve(document: dict[str, Any], out: Output) -> None:
+    methods = _methods(document, out)
+    boot = ""
+    with suppress(OSError):
+        boot = digest_of(Path("/proc/sys/kernel/random/boot_id").read_bytes())[:16]
+    out.put(frame({"is": [os.geteuid() == 0, boot, document.get("seed", "")]}))
+    while True:
+        if (request := frame_from(_read)) is None:
+            out.put(ALIVE)
+            continue
+        (name, *arguments), body = request
+        answer, body = methods[name](body, *arguments)
+        out.put(frame({"is": answer}, body))
+
+
+def main() -> int:
+    """Serve until the input ends, or until something fails."""
+    out = Output()
+    try:
+        _serve(json.loads(sys.argv[1]), out)
+    except (EOFError, BrokenPipeError):
+        os._exit(0)
+    except Fault as fault:
+        error = [fault.code, str(fault)]
+    except OSError as fault:
+        name = os.fsdecode(fault.filename) if isinstance(fault.filename, bytes) else ""
+        error = ["failed", f"{name!r}: {fault.strerror}" if name else str(fault.strerror)]
+    except (ValueError, TypeError, LookupError, OverflowError, AttributeError) as fault:
+        error = ["malformed", f"a request cannot be used: {fault!r}"[:200]]
+    out.put(frame({"error": error}))
+    return 1

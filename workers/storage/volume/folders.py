@@ -1,0 +1,352 @@
+"""Manages the folders of volumes. They are below the home, in one folder for each owner.
+
+    DMS_HOME/work/volumes/<hash of the owner's DID>/<name>
+
+Neither links nor `..` can lead out of the owner's folder. A workload is root in its container and may put any links
+into its volume, but it never has access to the folder above. In addition, each folder is opened without following
+links.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import math
+import os
+import posixpath
+import re
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+
+from deployments.rules.host_paths import means_engine
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
+from node.volume.people import folder_name
+from node.workers.stopping import leave_if_stopping, pause
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import Mount
+from workers.storage.volume.engine_socket import engine_socket, holds_socket
+
+NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+# The Dockerfile sets this variable.
+IN_CONTAINER = "DMS_IN_CONTAINER"
+TURN_PAUSE_S = 0.05
+
+
+def owner_folder(home: Path, owner_did: str) -> Path:
+    """Return the folder of the owner's volumes, which may not exist yet."""
+    return home / "work" / "volumes" / folder_name(owner_did)
+
+
+def volume_names(home: Path, owner_did: str) -> list[str]:
+    """Return the names of the owner's volumes on this machine."""
+    try:
+        names = [path.name for path in owner_folder(home, owner_did).iterdir()]
+    except OSError:
+        return []
+    return sorted(name for name in names if NAME.fullmatch(name))
+
+
+def mounts(
+    volumes: Sequence[Mapping[str, Any]],
+    *,
+    home: Path,
+    owner_did: str,
+    allowances: Collection[str],
+    make: bool = True,
+) -> tuple[Mount, ...]:
+    """Create the folders of an allocation's volumes (V1 items), and return their mounts. Without `make`, only check.
+
+    ExecutorError `confinement` for a path outside the owner's folder, and `start_failed` for an unsupported volume.
+    """
+    return tuple(_mount(volume, home, owner_did, allowances, make) for volume in volumes)
+
+
+def named_folder(home: Path, owner_did: str, name: str, *, make: bool = True) -> Path:
+    """Return the folder of the volume `name`, and with `make` create it if it is missing. Links are not followed."""
+    if not NAME.fullmatch(name):
+        detail = (
+            f"the volume name {name!r} may only hold letters, digits, '.', '_' and '-', "
+            "and must begin with a letter or digit"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+    folder = owner_folder(home, owner_did)
+    return made(folder / name) if make or os.path.lexists(folder / name) else folder / name
+
+
+def made(volume: Path) -> Path:
+    """Return the folder of a volume, and create it if it is missing."""
+    folder, name = volume.parent, volume.name
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+    try:
+        parent = os.open(folder, flags)
+        try:
+            with suppress(FileExistsError):
+                os.mkdir(name, 0o700, dir_fd=parent)
+                # Images run as any user. The folder above is private, so only the workload gets access. Later the
+                # rights are what the workload has made of them: some databases insist on theirs.
+                os.chmod(name, 0o777, dir_fd=parent)  # noqa: S103
+            # O_PATH needs no right to read it: a database closes its folder to a site that does not run as root.
+            os.close(os.open(name, flags | os.O_PATH, dir_fd=parent))
+        finally:
+            os.close(parent)
+    except OSError as error:
+        detail = f"volume {name!r} cannot be opened as a plain folder: {error.strerror}"
+        raise ExecutorError(Cause.CONFINEMENT, detail) from error
+    return folder / name
+
+
+def folder_of(home: Path, folder: str, name: str) -> Path:
+    """Return the path of a volume from the two names in its row."""
+    return home / "work" / "volumes" / folder / name
+
+
+def found_folders(home: Path) -> set[tuple[str, str]]:
+    """Return the existing volumes, each as the name of its owner's folder and its own name."""
+    found = set()
+    for owner in _entries(home / "work" / "volumes"):
+        found |= {
+            (owner.name, entry.name)
+            for entry in _entries(Path(owner.path))
+            if NAME.fullmatch(entry.name) or entry.name in (FILES_VOLUME, CACHES_VOLUME)
+        }
+    return found
+
+
+def _entries(folder: Path) -> list[os.DirEntry[str]]:
+    try:
+        with os.scandir(folder) as entries:
+            return [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
+    except OSError:
+        return []
+
+
+def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str = "") -> None:
+    """Rename the folder of a volume, so that a new volume can use the name. Harmless when the folder is gone.
+
+    If it `replaces` another volume, it takes the name of that one, whose folder is renamed instead.
+    """
+    path = folder_of(home, folder, name)
+    if replaces and os.path.lexists(path):
+        final = folder_of(home, folder, replaces)
+        set_aside(home, folder, replaces, new_name)
+        with suppress(FileNotFoundError):
+            os.link(seed_of(path), seed_of(final))
+        path.rename(final)
+    _unfilled(path).unlink(missing_ok=True)
+    seed_of(path).unlink(missing_ok=True)
+    with suppress(FileNotFoundError):
+        path.rename(folder_of(home, folder, new_name))
+
+
+def seed_of(volume: Path) -> Path:
+    """Return the path of the record of the files with which the volume in this folder began."""
+    return volume.parent / FILES_VOLUME / "begun" / volume.name
+
+
+def used_bytes(
+    folder: Path, *, within_s: float = math.inf, changed_since: float = 0.0, strict: bool = False
+) -> int:
+    """Return the disk space used below `folder`, in bytes. Links are not followed, and vanishing files count as 0.
+
+    TimeoutError when that takes longer than `within_s`. With `changed_since`, only files that changed after this time
+    count. With `strict`, an unreadable folder raises PermissionError.
+    """
+    total, waiting, until = 0, [folder], time.monotonic() + within_s
+    seen: set[tuple[int, int]] = set()
+    while waiting:
+        leave_if_stopping()
+        if time.monotonic() > until:
+            raise TimeoutError(f"{folder} has more files than can be measured in {within_s} s")
+        try:
+            with os.scandir(waiting.pop()) as entries:
+                for entry in entries:
+                    try:
+                        status = entry.stat(follow_symlinks=False)
+                    except OSError:
+                        continue
+                    if status.st_nlink > 1 and not entry.is_dir(follow_symlinks=False):
+                        if (status.st_dev, status.st_ino) in seen:
+                            continue
+                        seen.add((status.st_dev, status.st_ino))
+                    if status.st_ctime >= changed_since:
+                        total += status.st_blocks * 512
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(Path(entry.path))
+        except PermissionError:
+            if strict:
+                raise
+        except OSError:
+            continue
+    return total
+
+
+def _mount(
+    volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Collection[str], make: bool
+) -> Mount:
+    kind = str(volume.get("type") or "local")
+    if kind != "local":
+        detail = f"volume type {kind!r} is not supported on this node; use type: local with a name as src"
+        raise ExecutorError(Cause.START_FAILED, detail)
+    source = str(volume.get("src") or volume.get("name") or "")
+    destination = str(volume.get("mount_destination") or f"/{volume.get('name', '')}")
+    read_only = bool(volume.get("read_only", False))
+    folder = _source(
+        source, home, owner_did, allowances, read_only, create=bool(volume.get("create")), make=make
+    )
+    return Mount(
+        source=folder,
+        destination=_destination(destination),
+        read_only=read_only,
+        new="/" not in source and _is_new(folder),
+        nocopy=bool(volume.get("nocopy") or volume.get("stands_for")),
+        subpath=str(volume.get("subpath") or ""),
+    )
+
+
+def _is_new(folder: Path) -> bool:
+    """Say whether a volume has yet to get its first files. One that had a bundle's may have been emptied on purpose."""
+    return (_is_empty(folder) and not seed_of(folder).exists()) or _unfilled(folder).exists()
+
+
+@contextmanager
+def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None) -> Iterator[set[Path]]:
+    """Give the folders of the volumes that are still new. They count as new until the block has filled them all.
+
+    Services that share a volume take turns, so that none overwrites what another one has written since its start.
+    """
+    with ExitStack() as turns:
+        folders = sorted({mount.source for mount in volumes if mount.new})
+        for folder in folders:
+            turns.enter_context(_turn(folder.with_name(f".filling-{folder.name}"), alive))
+        new = set(filter(_is_new, folders))
+        for folder in new:
+            _unfilled(folder).touch()
+        yield new
+        for folder in new:
+            _unfilled(folder).unlink(missing_ok=True)
+
+
+@contextmanager
+def _turn(lock: Path, alive: Callable[[], object]) -> Iterator[None]:
+    """Hold a lock whose file goes with it. `alive` is called while another start holds it."""
+    while True:
+        with lock.open("a") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                is_ours = os.path.samestat(os.fstat(file.fileno()), lock.stat())
+            except (BlockingIOError, FileNotFoundError):
+                is_ours = False
+            if is_ours:
+                try:
+                    yield
+                finally:
+                    lock.unlink()
+                return
+        alive()
+        pause(TURN_PAUSE_S)
+
+
+def _unfilled(volume: Path) -> Path:
+    return volume.with_name(f".unfilled-{volume.name}")
+
+
+def _is_empty(folder: Path) -> bool:
+    try:
+        return next(folder.iterdir(), None) is None
+    except FileNotFoundError:
+        return True
+    except PermissionError:  # the workload has given the folder another owner
+        return False
+
+
+def _source(
+    source: str,
+    home: Path,
+    owner_did: str,
+    allowances: Collection[str],
+    read_only: bool,
+    *,
+    create: bool,
+    make: bool,
+) -> Path:
+    if "/" not in source:
+        return named_folder(home, owner_did, source, make=make)
+    if not source.startswith("/") or ".." in source.split("/"):
+        raise ExecutorError(
+            Cause.CONFINEMENT, f"volume source {source!r} is neither a name nor a plain absolute path"
+        )
+    folder = owner_folder(home, owner_did)
+    path = Path(source)
+    if path.parent == folder:
+        return named_folder(home, owner_did, path.name, make=make)
+    if means_engine(source):
+        _demand_socket(source, allowances)
+        return engine_socket()
+    needed = for_path(source, read_only=read_only)
+    if not covers(allowances, needed):
+        detail = f"volume source {source!r} is a path of the host; use a name, or {Way().to(needed)}"
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+    resolved = path.resolve()
+    if holds_socket(resolved):
+        _demand_socket(source, allowances)
+    if HOST_PATHS not in allowances and resolved != Path(for_path(source, read_only=False).partition(" ")[2]):
+        # A link may have been created there after the allowance was given.
+        detail = (
+            f"volume source {source!r} leads through a link to {str(resolved)!r}, which is not allowed; "
+            "name the target itself, and ask for an allowance for it"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+    if resolved == home or home.is_relative_to(resolved) or resolved.is_relative_to(home):
+        detail = f"volume source {source!r} contains the node's own files ({home}), which no allowance covers"
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+    if os.environ.get(IN_CONTAINER) and _is_in_image(resolved):
+        # The engine would mount the machine's path of this name, whose links nobody has checked.
+        detail = (
+            f"volume source {source!r} is outside the folders that this node's containers can see; "
+            "its operator must mount it into the worker at the same path"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+    if create and not read_only:
+        if not make:
+            return resolved
+        # A person who may write to this path may also make it.
+        with suppress(OSError):
+            resolved.mkdir(parents=True, exist_ok=True)
+    if not resolved.exists():
+        raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this node")
+    return resolved
+
+
+def _demand_socket(source: str, allowances: Collection[str]) -> None:
+    if DOCKER_SOCKET not in allowances:
+        detail = (
+            f"volume source {source!r} leads to the container engine's socket, which gives the whole machine away; "
+            f"leave it out, or {Way().to(DOCKER_SOCKET)}"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
+
+
+def _is_in_image(path: Path) -> bool:
+    """Say whether a path belongs to the container of this process, because nothing is mounted at it or above it."""
+    mounted = {one.mountpoint for one in psutil.disk_partitions(all=True)} - {"/"}
+    return not any(path.is_relative_to(one) for one in mounted)
+
+
+def is_reserved(path: str) -> bool:
+    """Say whether no volume may be mounted at an absolute path."""
+    return path.split("/")[1] in ("proc", "sys", "dev", ".dms")
+
+
+def _destination(text: str) -> str:
+    path = posixpath.normpath(text)
+    if not text.startswith("/") or path in ("/", "//") or ".." in text.split("/"):
+        raise ExecutorError(Cause.START_FAILED, f"mount_destination {text!r} is not an absolute path below /")
+    if is_reserved(path):
+        raise ExecutorError(Cause.CONFINEMENT, f"mount_destination {text!r} is reserved; mount it elsewhere")
+    return path

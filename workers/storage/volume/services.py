@@ -1,0 +1,258 @@
+"""Measures and deletes the volumes on this machine, and charges their growth to the allocations that write to them.
+
+A volume that is mounted for writing is measured every few seconds, and the others from time to time. Measuring a large
+volume takes long. It therefore runs in a separate thread, and pauses long enough to use only a small part of a core.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import math
+import os
+import time
+from collections.abc import Iterable, Iterator
+from datetime import timedelta
+from pathlib import Path
+
+from django.conf import settings
+from django.db.models import Q
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from deployments.models import Allocation
+from deployments.rules import states
+from deployments.storage.volume.unnamed import VolumeBusy
+from node.models import Node, Volume
+from node.volume.people import name_parts
+from node.volume.services import (
+    ASIDE,
+    volume_back,
+    volume_begin,
+    volume_gone,
+    volume_measured,
+    volume_missing,
+    volume_mounted,
+    volumes_due,
+    volumes_found,
+    volumes_set_aside,
+    volumes_settle,
+)
+from node.wake import node_queue
+from workers.executors.base import ExecutorError
+from workers.executors.order import Mount
+from workers.executors.registry import executors
+from workers.runtime.pool import send_once
+from workers.storage.files.removal import remove_folder
+from workers.storage.volume.folders import folder_of, found_folders, set_aside, used_bytes
+
+logger = logging.getLogger(__name__)
+MEASURE = "workers.tasks.volumes.measure"
+REMOVE = "workers.tasks.volumes.remove"
+# The pause after a measurement is this many times as long as the measurement.
+PAUSE_FACTOR = 20.0
+
+
+class Sizes:
+    """Measures volumes. It remembers when each is due again, and how much each execution had written."""
+
+    def __init__(self) -> None:
+        self._due: dict[int, float] = {}
+        self._slow: set[int] = set()
+        self._written: dict[str, int] = {}
+        self._looked = False
+
+    def turn(self, node: Node) -> None:
+        """Find new volumes, measure those that are due, and delete those that somebody has deleted."""
+        if not self._looked:
+            self._first_look(node)
+        root = settings.DMS_HOME.root
+        there = found_folders(root)
+        if not there and not Volume.objects.filter(node=node).exists():
+            return
+        volumes_set_aside(node, functools.partial(set_aside, root))
+        looked_at = timezone.now()
+        volumes_found(node, found_folders(root), looked_at)
+        for row in Volume.objects.filter(node=node, delete_wanted=True):
+            send_once(REMOVE, row.pk, queue=node_queue(node.pk))
+        _settle_ended(node)
+        now = timezone.now()
+        idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
+        for row in volumes_due(node, busy_before=now - busy, idle_before=now - idle):
+            if self._due.get(row.pk, 0.0) > time.monotonic():
+                continue
+            if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
+                send_once(MEASURE, row.pk, queue=node_queue(node.pk))
+
+    def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
+        """Measure a volume and store the result; False when that takes longer than `within_s`."""
+        folder, now = folder_of(settings.DMS_HOME.root, row.folder, row.name), timezone.now()
+        began = time.monotonic()
+        try:
+            used = used_bytes(folder, within_s=within_s, strict=True)
+        except (TimeoutError, PermissionError):
+            if math.isfinite(within_s):
+                self._slow.add(row.pk)
+                return False
+            used = _used_as_root(folder)
+        took = time.monotonic() - began
+        if took < NUMBERS.volume_walk_s:
+            self._slow.discard(row.pk)
+        self._due[row.pk] = time.monotonic() + took * PAUSE_FACTOR
+        volume_measured(row.pk, used, now, written=self._written_since(row))
+        return True
+
+    def make_way(self, allocation: Allocation) -> None:
+        """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
+        volumes_set_aside(
+            allocation.node, functools.partial(set_aside, settings.DMS_HOME.root), allocation.owner
+        )
+
+    def begin(self, allocation: Allocation, mounts: Iterable[Mount]) -> None:
+        """Store which volumes an allocation mounts, and charge their growth to it from now on."""
+        now = timezone.now()
+        for mount in _owned(allocation, mounts):
+            row = volume_mounted(
+                allocation.node,
+                owner=allocation.owner,
+                allocation_id=allocation.pk,
+                folder=mount.source.parent.name,
+                name=mount.source.name,
+                now=now,
+            )
+            if row.incoming_at:  # the copying has begun since `copy_awaited`
+                raise VolumeBusy(f"the volume {name_parts(row.name)[0]} is copied")
+            if not mount.read_only:
+                if (row.measured_at is None or mount.new) and row.pk not in self._slow:
+                    self.measure(row, within_s=NUMBERS.volume_walk_s)
+                volume_begin(row.pk, allocation.pk)
+            if row.copy_key:
+                self.make_way(allocation)  # a copy may have just replaced it
+
+    def end(self, allocation: Allocation) -> None:
+        """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
+        for row in _charged(allocation.node, [allocation.pk]) if allocation.declared.volumes else ():
+            if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
+                # The next allocation that mounts the volume must not be charged for this growth.
+                Volume.objects.filter(pk=row.pk).update(measured_at=None)
+                self._due.pop(row.pk, None)
+        self._written.pop(allocation.execution_id, None)
+
+    def _first_look(self, node: Node) -> None:
+        """Charge no allocation for changes that happened while no worker ran."""
+        Volume.objects.filter(node=node, charges={}).update(measured_at=None)
+        self._looked = True
+
+    def _written_since(self, row: Volume) -> dict[str, int | None]:
+        """Return how much each allocation has written to disks since the last call, if several write to the volume."""
+        if len(row.charges) < 2:
+            return {}
+        running = Allocation.objects.filter(pk__in=list(row.charges), status=Allocation.Status.RUNNING)
+        found: dict[str, int | None] = {}
+        for name, executor in executors(row.node.identity.did).items():
+            keys = dict(running.filter(executor=name).values_list("execution_id", "pk"))
+            try:
+                told = executor.stats(keys) if keys else {}
+            except ExecutorError:
+                continue  # without these figures, the allocations share the growth
+            for key, stats in told.items():
+                if stats.written_bytes is not None:
+                    found[keys[key]] = max(0, stats.written_bytes - self._written.get(key, 0))
+                    self._written[key] = stats.written_bytes
+        return found
+
+
+SIZES = Sizes()
+
+
+def may_meet_volumes(allocation: Allocation) -> bool:
+    """Say whether an allocation names volumes, or a deployment of its name has left unnamed ones on its node."""
+    left = Volume.objects.filter(
+        node=allocation.node_id, owner=allocation.owner_id, deployment_name=allocation.deployment.name
+    )
+    return bool(allocation.declared.volumes) or left.exists()
+
+
+def volume_awaited(allocation: Allocation) -> str:
+    """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
+    for row, name in _needed(allocation, incoming=False):
+        if not os.path.lexists(folder_of(settings.DMS_HOME.root, row.folder, row.name)):
+            volume_missing(row, timezone.now())
+            return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
+        volume_back(row)
+    return ""
+
+
+def copy_awaited(allocation: Allocation) -> str:
+    """Return for which half-made copy the start of an allocation has to wait; empty if there is none."""
+    names = [name for _, name in _needed(allocation, incoming=True)]
+    return f"the volume {min(names)} is copied" if names else ""
+
+
+def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
+    """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
+    names = [one.src for one in allocation.declared.volumes]
+    unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
+    rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
+    for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):
+        name, key = name_parts(row.name) if allocation.deployment.site else (row.name, "")
+        if not row.deployment_name or row.name in names or key == allocation.deployment.person:
+            yield row, name
+
+
+def volume_remove(row: Volume) -> None:
+    """Delete the folder of a volume that was set aside, then its row."""
+    if not row.name.startswith(ASIDE):
+        return  # the next turn sets it aside; it may be a whole copy that has yet to take the place of a volume
+    folder = folder_of(settings.DMS_HOME.root, row.folder, row.name)
+    left = remove_folder(folder)
+    if left and os.geteuid():
+        left = _removed_as_root(folder)
+    if left:
+        logger.warning("deleting volume %s: %s; the next turn tries again", row.name, left)
+        return
+    volume_gone(row)
+
+
+def _removed_as_root(folder: Path) -> str:
+    """Delete a folder that contains files closed to the site's user. Return the error if something is left."""
+    # Imported here, because only this needs the engine's library.
+    from workers.executors.docker import folders as rooted
+
+    try:
+        rooted.remove(folder)
+    except ExecutorError as error:
+        return error.detail
+    return remove_folder(folder)
+
+
+def _used_as_root(folder: Path) -> int:
+    """Return the size of a folder that contains files closed to the site's user."""
+    from workers.executors.docker import folders as rooted
+
+    try:
+        return rooted.used_bytes(folder)
+    except ExecutorError as error:
+        logger.warning("measuring %s: %s; only readable files count", folder, error.detail)
+        return used_bytes(folder)
+
+
+def _owned(allocation: Allocation, mounts: Iterable[Mount]) -> list[Mount]:
+    below = settings.DMS_HOME.root / "work" / "volumes"
+    return [mount for mount in mounts if mount.source.parent.parent == below]
+
+
+def _charged(node: Node, allocation_ids: Iterable[str]) -> list[Volume]:
+    ids = set(allocation_ids)
+    busy = Volume.objects.select_related("node__identity").filter(node=node).exclude(charges={})
+    return [row for row in busy if ids & row.charges.keys()]
+
+
+def _settle_ended(node: Node) -> None:
+    """End the charges of allocations that have ended, in case the worker died before it could do so."""
+    names = {name for row in Volume.objects.filter(node=node).exclude(charges={}) for name in row.charges}
+    if names:
+        alive = Allocation.objects.filter(pk__in=names).exclude(status__in=states.ALLOCATION_TERMINAL)
+        if ended := names - set(alive.values_list("pk", flat=True)):
+            volumes_settle(ended, [node.pk])

@@ -1,0 +1,67 @@
+"""Gives an allocation the folders of its unnamed volumes, once its executor knows their paths."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from django.conf import settings
+
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
+from deployments.rules.events import EventKind
+from deployments.services.timeline import record
+from deployments.storage.volume.unnamed import unnamed_take
+from workers.executors.base import Cause, ExecutorError, NotRescued, Runtime
+from workers.executors.order import Mount
+from workers.storage.volume.folders import mounts, named_folder
+from workers.storage.volume.services import SIZES
+
+
+class UnnamedVolumes:
+    """The unnamed volumes of one allocation; implements `workers.executors.base.Unnamed`.
+
+    `new` has those that were empty. Without `inherit`, they are never those of another deployment.
+    """
+
+    def __init__(self, allocation: Allocation, *, inherit: bool = True) -> None:
+        self._allocation = allocation
+        self._inherit = inherit
+        self.new: list[Mount] = []
+
+    def __call__(self, paths: Sequence[str]) -> tuple[Mount, ...]:
+        """Return a mount for each path. Raise VolumeBusy if the allocation has to wait."""
+        allocation, home = self._allocation, settings.DMS_HOME.root
+        did = allocation.owner.did
+        SIZES.make_way(allocation)
+        try:
+            names = unnamed_take(
+                allocation,
+                paths,
+                lambda name: named_folder(home, did, name).parent.name,
+                inherit=self._inherit,
+            )
+        except Refusal as refusal:
+            raise ExecutorError(Cause.START_FAILED, refusal.told) from None
+        items = [{"src": name, "mount_destination": path} for path, name in names.items()]
+        found = mounts(items, home=home, owner_did=did, allowances=())
+        SIZES.begin(allocation, (mount for mount in found if not mount.new))
+        self.new = [mount for mount in found if mount.new]
+        return found
+
+
+def volumes_rescued(allocation: Allocation, executor: Runtime, alive: Callable[[str], None]) -> bool:
+    """Copy what an attempt has in volumes of its engine into unnamed ones. False while the engine does not answer.
+
+    `alive` is called meanwhile, with the progress.
+    """
+    if allocation.status != Allocation.Status.RUNNING:
+        return True
+    goes_on = partial(alive, "copying its volumes")
+    try:
+        executor.rescue_volumes(allocation.execution_id, UnnamedVolumes(allocation, inherit=False), goes_on)
+    except NotRescued as fault:
+        record(allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation)
+    except ExecutorError as error:
+        return not error.transient
+    return True

@@ -1,0 +1,64 @@
+"""Connects to a container on this node, at its own address: on its bridge, or else through the engine."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation
+from deployments.outside import Unopened
+from workers.executors.base import Execution, Executor, ExecutorError
+from workers.runner.health.connection import NotAnAllocation, bridge_to, socket_on
+from workers.runner.health.listeners import loopback_advice
+
+
+async def connect_here(
+    allocation: Allocation,
+    executor: Executor,
+    execution: Execution,
+    port: int,
+    factory: Callable[[], asyncio.Protocol],
+) -> tuple[asyncio.Transport, asyncio.Protocol]:
+    """Connect to `port` at the container's address; Unopened says why that is not possible."""
+    try:
+        link = await _connected(executor, execution, port)
+    except NotAnAllocation:
+        text = f"{allocation} has no network of its own on this node, so its ports cannot be reached"
+        raise Unopened("no_network", text) from None
+    except ConnectionRefusedError:
+        if advice := await asyncio.to_thread(loopback_advice, executor, execution.execution_id, port):
+            raise Unopened("only_loopback", f"port {port} of {allocation} {advice}") from None
+        raise Unopened("port_closed", f"nothing listens on port {port} of {allocation}") from None
+    except ExecutorError as fault:
+        raise Unopened(
+            "no_answer", f"port {port} of {allocation} cannot be reached: {fault.detail}"
+        ) from None
+    except OSError as fault:  # also TimeoutError
+        why = fault.strerror or f"no answer within {NUMBERS.open_timeout_s:g} s"
+        raise Unopened("no_answer", f"port {port} of {allocation} does not answer: {why}") from None
+    try:
+        return await asyncio.get_running_loop().create_connection(factory, sock=link)
+    except BaseException:
+        link.close()
+        raise
+
+
+async def _connected(executor: Executor, execution: Execution, port: int) -> socket.socket:
+    address, timeout_s = execution.priv_addr, NUMBERS.open_timeout_s
+    bridge = bridge_to(executor, address)
+    if bridge is None:
+        return await asyncio.to_thread(executor.tunnel, execution.execution_id, address, port, timeout_s)
+    link = socket_on(bridge)
+    try:
+        link.setblocking(False)
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # A service that has vanished without a word ends the connection after some minutes.
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        async with asyncio.timeout(timeout_s):
+            await asyncio.get_running_loop().sock_connect(link, (address, port))
+    except BaseException:
+        link.close()
+        raise
+    return link

@@ -1,0 +1,127 @@
+"""Connects to an allocation on another site: a signed message gets a ticket, and each connection is a WebSocket.
+
+The ticket is valid for a while, so that a page with a hundred files needs one signed message and not a hundred.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from weakref import WeakValueDictionary
+
+from websockets.asyncio.client import connect
+from websockets.exceptions import InvalidHandshake, InvalidStatus, InvalidURI
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.rules import OPEN_SINCE, PIECE_BYTES
+from deployments.models import Allocation
+from deployments.outside import Unopened
+from deployments.remote.services.routing import route_to_allocation, site_of
+from node.models import Peer
+from node.peers.rules.addresses import PIN_MARK
+from workers.streams.connection.socket import SocketCarrier
+from workers.streams.connection.threads import in_thread
+from workers.streams.connection.transport import carried
+from workers.transport.sockets import socket_to
+
+PATH = "/ws/site/port/"
+ALIVE_S = 20.0
+TICKETS_MAX = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class Way:
+    """A ticket for one port, the addresses at which it counts, and until when it is used."""
+
+    ticket: str
+    places: tuple[str, ...]
+    until: float
+
+
+_ways: dict[tuple[str, int], Way] = {}
+_turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+
+
+async def connect_at_site(
+    allocation: Allocation, port: int, factory: Callable[[], asyncio.Protocol]
+) -> tuple[asyncio.Transport, asyncio.Protocol]:
+    """Connect to `port` of an allocation on another site; Unopened says why that is not possible."""
+    key = (allocation.pk, port)
+    kept = _ways.get(key)
+    if kept is not None and kept.until > time.monotonic():
+        try:
+            return await _connected(kept, factory)
+        except Unopened as fault:
+            # The other site may have restarted the job, or have another address meanwhile.
+            if fault.code not in ("ticket_spent", "unreachable"):
+                raise
+    _ways.pop(key, None)
+    way = await _way_anew(allocation, port)
+    return await _connected(way, factory)
+
+
+async def _way_anew(allocation: Allocation, port: int) -> Way:
+    """Get a ticket. A node is asked for one at a time: a silent one would else hold the threads of all connections."""
+    key, turn = (allocation.pk, port), _turns.setdefault(allocation.node_id, asyncio.Lock())
+    try:
+        await asyncio.wait_for(turn.acquire(), NUMBERS.open_timeout_s)
+    except TimeoutError:
+        raise Unopened("unreachable", "the other site has not answered earlier requests yet") from None
+    try:
+        if key in _ways:
+            return _ways[key]
+        way = await in_thread(lambda: _ask(allocation, port))
+        while len(_ways) >= TICKETS_MAX:
+            _ways.pop(next(iter(_ways)))
+        _ways[key] = way
+        return way
+    finally:
+        turn.release()
+
+
+def _ask(allocation: Allocation, port: int) -> Way:
+    """Ask the other site for a ticket."""
+    try:
+        peer = Peer.objects.filter(did=site_of(allocation)).first()
+        if peer is not None and not peer.reaches(OPEN_SINCE):
+            text = f"{peer} runs release {peer.version or 'unknown'}, and its ports can be reached from {OPEN_SINCE} on"
+            raise Unopened("older_release", text)
+        answer = route_to_allocation(allocation, "open", {"Port": port})
+    except Refusal as refusal:
+        raise Unopened(refusal.code, refusal.detail) from refusal
+    if not answer.places:
+        text = "the other site has published no https:// address, and connections to ports do not work over libp2p"
+        raise Unopened("unreachable", text)
+    lifetime_s = float(answer.payload.get("LifetimeS") or 0)
+    return Way(str(answer.payload.get("Ticket", "")), answer.places, time.monotonic() + 0.8 * lifetime_s)
+
+
+async def _connected(
+    way: Way, factory: Callable[[], asyncio.Protocol]
+) -> tuple[asyncio.Transport, asyncio.Protocol]:
+    """Open a WebSocket at the first address that accepts it."""
+    failures = []
+    for place in way.places:
+        told = place.partition(PIN_MARK)[0]
+        try:
+            address, options = socket_to(place, PATH, ALIVE_S)
+            socket = await connect(
+                address,
+                additional_headers={"Authorization": f"Ticket {way.ticket}"},
+                user_agent_header="dms-site",
+                open_timeout=NUMBERS.open_timeout_s / len(way.places),
+                max_size=2 * PIECE_BYTES,
+                **options,
+            )
+        except (Refusal, InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
+            if isinstance(fault, InvalidStatus) and fault.response.status_code in (401, 403):
+                raise Unopened("ticket_spent", f"{told} does not accept the ticket") from None
+            failures.append(f"no connection to {told}: {fault}")
+            continue
+        protocol = factory()
+        return await carried(SocketCarrier(socket), protocol), protocol
+    text = f"{'; '.join(failures)}; a proxy in between must pass WebSockets below /ws/"
+    raise Unopened("unreachable", text)

@@ -1,0 +1,54 @@
+"""Connects to a port of a running allocation, wherever it runs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from deployments.models import Allocation
+from deployments.outside import Unopened
+from deployments.remote.services.routing import site_of
+from workers.executors.base import ExecutorError, State
+from workers.remote.nodes.client import on_other_node
+from workers.streams.connection.here import connect_here
+from workers.streams.connection.node import connect_at_node
+from workers.streams.connection.site import connect_at_site
+from workers.streams.connection.threads import in_thread
+from workers.streams.terminals import allocation_row, executor_of
+
+Factory = Callable[[], asyncio.Protocol]
+Connected = tuple[asyncio.Transport, asyncio.Protocol]
+
+
+class AllocationConnections:
+    """The `ConnectionSource` of this site."""
+
+    async def open(self, allocation_id: str, port: int, factory: Factory) -> Connected:
+        """Connect to a port of the allocation; see `deployments.outside.ConnectionSource`."""
+        connect = await in_thread(lambda: _way(allocation_id))
+        return await connect(port, factory)
+
+
+def _way(allocation_id: str) -> Callable[[int, Factory], Awaitable[Connected]]:
+    """Return the function that connects to the allocation; Unopened if it cannot be reached.
+
+    The engine tells the address each time: after a restart another container may have the former one.
+    """
+    allocation = allocation_row(allocation_id)
+    if allocation.status != Allocation.Status.RUNNING:
+        raise Unopened("allocation_not_running", f"allocation {allocation} is {allocation.status}")
+    if site_of(allocation):
+        return partial(connect_at_site, allocation)
+    if allocation.executor not in ("docker", "vm"):
+        raise Unopened("no_network", f"{allocation} runs in a sandbox, which has no network")
+    if on_other_node(allocation.node):
+        return partial(connect_at_node, allocation)
+    try:
+        executor, execution_id = executor_of(allocation)
+        found = executor.inspect(execution_id)
+    except ExecutorError as fault:
+        raise Unopened("allocation_not_running", f"{allocation} does not run: {fault.detail}") from None
+    if found.state is not State.RUNNING:
+        raise Unopened("allocation_not_running", f"{allocation} does not run at the moment")
+    return partial(connect_here, allocation, executor, found)

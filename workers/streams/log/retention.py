@@ -1,0 +1,125 @@
+"""Removes stored logs and results that are too old or too large together, or whose deployment has been deleted."""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from datetime import datetime
+from pathlib import Path
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Deployment
+from deployments.rules import states
+from node.workers.rules import on_worker_node
+from workers.streams.log.storage import OVER, PREFIX, RESULTS, root
+
+logger = logging.getLogger(__name__)
+# A folder younger than this may belong to a row that is not committed yet.
+YOUNG_S = 600.0
+OF_RESULTS = (RESULTS, OVER)
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """The stored log or results of one attempt, with the time of the last write and the size in bytes."""
+
+    path: Path
+    at: float
+    size: int
+    owner: int = 0
+    # The task of an array keeps it for as long as the array is kept, unless all together are too large.
+    ageless: bool = False
+
+
+def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int) -> list[Kept]:
+    """Return what to remove: what is too old, and while all is too large, the oldest of the owner who has most."""
+    gone: list[Kept] = []
+    left: defaultdict[int, list[Kept]] = defaultdict(list)
+    held: Counter[int] = Counter()
+    for one in sorted(kept, key=lambda one: one.at, reverse=True):
+        if now - one.at > most_s and not one.ageless:
+            gone.append(one)
+        else:
+            left[one.owner].append(one)
+            held[one.owner] += one.size
+    while held.total() > most_bytes:
+        ((owner, _),) = held.most_common(1)
+        gone.append(left[owner].pop())
+        held[owner] -= gone[-1].size
+    return sorted(gone, key=lambda one: one.at, reverse=True)
+
+
+def folder_remove(deployment_id: str) -> None:
+    """Remove a deployment's folder with all its logs. Harmless when it does not exist."""
+    shutil.rmtree(root() / deployment_id, ignore_errors=True)
+
+
+def sweep(now: datetime) -> int:
+    """Remove logs of deleted deployments, too old ones, and the oldest if there are too many; return the number."""
+    if not root().is_dir():
+        return 0
+    folders = {path.name: path for path in root().iterdir() if path.is_dir()}
+    rows = Deployment.objects.only("status", "owner", "site", "series").in_bulk(list(folders))
+    late = now.timestamp() - NUMBERS.remote_logs_late_s
+    gone = 0
+    ended: list[Kept] = []
+    results: list[Kept] = []
+    for name, path in folders.items():
+        if name not in rows:
+            if now.timestamp() - path.stat().st_mtime > YOUNG_S:
+                folder_remove(name)
+                gone += 1
+        elif (row := rows[name]).status in states.TERMINAL:
+            ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
+            # These results are the only copy until the host node or the orchestrator has fetched them.
+            awaited = on_worker_node() or bool(row.site)
+            due = (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
+            results += (replace(one, ageless=row.is_array_task) for one in due)
+    limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
+    for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
+        logger.info("removing the results %s", one.path)
+        one.path.unlink(missing_ok=True)
+        one.path.with_name(OVER).touch()  # or results from elsewhere would come again
+    for one in too_much(ended, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
+        logger.info("removing the stored log %s", one.path)
+        _log_remove(one.path)
+        gone += 1
+    return gone
+
+
+def _log_remove(folder: Path) -> None:
+    """Remove the log of an attempt. Its results have limits of their own, so large logs of others do not cost them."""
+    if not any((folder / name).exists() for name in OF_RESULTS):
+        shutil.rmtree(folder, ignore_errors=True)
+        return
+    for path in list(folder.rglob("*")):
+        if path.name not in OF_RESULTS and not path.is_dir():
+            path.unlink(missing_ok=True)
+
+
+def _attempts(folder: Path, owner: int) -> Iterator[Kept]:
+    """Yield the log of each attempt. Earlier releases stored the files in the allocation's own folder."""
+    for allocation in folder.iterdir():
+        if not allocation.is_dir():
+            continue
+        old = allocation / "stdout.log"
+        found = (
+            [allocation] if old.is_file() and not old.is_symlink() else list(allocation.glob(f"{PREFIX}*"))
+        )
+        for one in found:
+            inside = [path for path in one.rglob("*") if path.is_file() and not path.is_symlink()]
+            files = [path.stat() for path in inside if path.name not in OF_RESULTS]
+            if files:
+                yield Kept(
+                    one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files), owner
+                )
+
+
+def _results(folder: Path, owner: int) -> Iterator[Kept]:
+    """Yield the stored results of each attempt. They may be far larger than all logs, and have a limit of their own."""
+    for path in folder.glob(f"*/{PREFIX}*/{RESULTS}"):
+        status = path.stat()
+        yield Kept(path, status.st_mtime, status.st_size, owner)

@@ -1,0 +1,313 @@
+"""The log source of the site: reads from the executor while an attempt runs, and from stored files after its end."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.logs.cursor import Cursor
+from deployments.access.logs.query import PREVIOUS, LogQuery
+from deployments.access.logs.text import Piece, notice, rendered
+from deployments.lifecycle.allocation.instances import earlier_instances, log_holder
+from deployments.lifecycle.allocation.services.recovery import upcoming
+from deployments.models import Allocation
+from deployments.outside import LogChunk
+from deployments.remote.services.routing import site_of
+from deployments.rules import states
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.secrets import secrets_of
+from deployments.storage.secret.rules.masking import shown
+from deployments.storage.secret.services import covers_of
+from workers.executors.base import BUILDING, Cause, ExecutorError
+from workers.remote import logs
+from workers.remote.nodes.client import log_of, on_other_node, part_of
+from workers.streams.log import files
+from workers.streams.log.reader import begin, read
+from workers.streams.log.storage import attempt_folder, folder_of, keep_logs, kept_attempts, live, wrote
+
+__all__ = ["AllocationLogs", "folder_of", "keep_logs"]
+FOLLOW_PAUSE_S = 0.5
+LOOKED_AT = ("status", "execution_id", "attempt", "progress")
+Tagged = tuple[int, list[Piece]]
+Tell = Callable[[bytes], None]
+
+
+def never() -> bool:
+    """Return False, for readers that nobody stops."""
+    return False
+
+
+class AllocationLogs:
+    """The `LogSource` of this site."""
+
+    def read(
+        self,
+        allocation_id: str,
+        query: LogQuery,
+        *,
+        stopped: Callable[[], bool] = never,
+        tell: Tell | None = None,
+    ) -> Iterator[bytes]:
+        """Yield chunks; see `deployments.outside.LogSource`."""
+        allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
+        allocation, query = log_holder(allocation, query)
+        if on_other_node(allocation.node):
+            return log_of(allocation, query, stopped, tell=tell)
+        if site_of(allocation):
+            batches = self._of_site(allocation, query, stopped)
+        else:
+            batches = _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
+        if secrets_of(allocation.declared):
+            batches = shown(batches, partial(covers_of, allocation), exact=query.exact)
+        return rendered(
+            batches,
+            query,
+            matches_max=NUMBERS.log_search_matches_max,
+            search_max_s=NUMBERS.log_search_max_s,
+            tell=tell,
+        )
+
+    def part(
+        self, allocation_id: str, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
+    ) -> LogChunk:
+        """Return the next pieces; see `deployments.outside.LogSource`."""
+        allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
+        allocation, query = log_holder(allocation, query)
+        if on_other_node(allocation.node):
+            return part_of(allocation, query, cursor, most_bytes=most_bytes, wait_s=wait_s)
+        if not query.attempt or not cursor.attempt:
+            query = self._resolved(allocation, query)
+        else:
+            query = replace(query, attempt=cursor.attempt)
+        ends_at = time.monotonic() + wait_s
+
+        def stopped() -> bool:
+            return query.follow and time.monotonic() >= ends_at
+
+        query = replace(query, whole=True)  # a slow reader asks for more later, so nothing may be skipped
+        pieces: list[Piece] = []
+        if not cursor.attempt and (attempt := query.attempt or self._written(allocation)):
+            cursor.enter(attempt)
+            begin(Attempt(allocation, attempt), query, cursor)
+            if not query.attempt:
+                pieces += _named(allocation, attempt)
+        size = 0
+        for attempt, batch in self._pieces(allocation, query, stopped, replace(cursor)):
+            cursor.enter(attempt)
+            if not size:
+                # After the first piece, wait only a moment for more, so that they travel together.
+                ends_at = min(ends_at, time.monotonic() + NUMBERS.stream_gather_s)
+            for piece in batch:
+                if size and size + len(piece[2]) > most_bytes:
+                    return LogChunk(pieces, end=False)
+                pieces.append(piece)
+                size += len(piece[2])
+                cursor.passed(piece)
+        return LogChunk(pieces, end=not stopped())
+
+    def attempts(self, allocation_id: str) -> list[int]:
+        """Return the attempts whose logs can be read, oldest first."""
+        allocation = Allocation.objects.select_related("node").get(pk=allocation_id)
+        if on_other_node(allocation.node):
+            numbers: list[int] = json.loads(b"".join(log_of(allocation, LogQuery(), never, what="attempts")))
+            return numbers
+        # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
+        earlier = earlier_instances(allocation).values_list("attempt", flat=True)
+        kept = (
+            number
+            for number in kept_attempts(allocation)
+            if allocation.current or number <= allocation.attempt
+        )
+        return sorted({*earlier, *kept, allocation.attempt} - {0})
+
+    def write(self, allocation_id: str) -> str:
+        """Write both streams to files as they are now, and return their folder."""
+        allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
+        if on_other_node(allocation.node):
+            return b"".join(log_of(allocation, LogQuery(), never, what="write")).decode()
+        over = allocation.status in states.ALLOCATION_TERMINAL
+        if site_of(allocation) and not (over and logs.whole(allocation)):
+            logs.keep(allocation)
+        elif not over:
+            keep_logs(allocation)
+        return str(folder_of(allocation))
+
+    def _of_site(
+        self, allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]
+    ) -> Iterator[list[Piece]]:
+        """Return the log of an allocation on another site, from here if it is complete here, else from there."""
+        kept = set(kept_attempts(allocation))
+        over = allocation.status in states.ALLOCATION_TERMINAL
+        if over and logs.whole(allocation):
+            return _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
+        reading = logs.read(allocation, query, stopped)
+        try:
+            # Read the first batch now, so that a refusal reaches the caller at once.
+            first = next(reading, [])
+        except Refusal as refusal:
+            if not kept:
+                raise
+            told = [notice(f"{refusal.detail}: this is the part that was stored here before")]
+            wanted = replace(query, follow=False, attempt=query.attempt or max(kept))
+            here = _batches(self._pieces(allocation, self._resolved(allocation, wanted), stopped))
+            return itertools.chain([told], here)
+        return itertools.chain([first], reading)
+
+    def _resolved(self, allocation: Allocation, query: LogQuery) -> LogQuery:
+        """Return the query with the number of the attempt. 0 stays, and means the newest attempt at any time.
+
+        Refusal `not_found` when the attempt has no log.
+        """
+        wanted = query.attempt
+        if wanted == 0:
+            return query
+        known = sorted({*kept_attempts(allocation), allocation.attempt} - {0})
+        if wanted == PREVIOUS:
+            earlier = [number for number in known if number < allocation.attempt]
+            wanted = earlier[-1] if earlier else 0
+        if wanted not in known:
+            kept = ", ".join(map(str, known)) or "none, as the allocation has not started yet"
+            which = f"attempt {query.attempt}" if query.attempt > 0 else "an attempt before this one"
+            raise Refusal(
+                "not_found", f"there is no log of {which}", status=404, hint=f"attempts with a log: {kept}"
+            )
+        return replace(query, attempt=wanted)
+
+    def _written(self, allocation: Allocation) -> int:
+        """Return the newest attempt that has written something, or else the newest attempt."""
+        newest = allocation.attempt or int(_built(allocation))
+        if newest < 2 or Attempt(allocation, newest).wrote():
+            return newest
+        former = () if allocation.current else earlier_instances(allocation).values_list("attempt", flat=True)
+        first = max(former, default=0)
+        earlier = (number for number in reversed(kept_attempts(allocation)) if first < number < newest)
+        return next((number for number in earlier if Attempt(allocation, number).wrote()), newest)
+
+    def _pieces(
+        self,
+        allocation: Allocation,
+        query: LogQuery,
+        stopped: Callable[[], bool],
+        cursor: Cursor | None = None,
+    ) -> Iterator[Tagged]:
+        """Yield the log of one attempt, and with `follow` also the logs of later attempts until the allocation ends.
+
+        Without a number, begin with the newest attempt that has written something. Wait for an attempt that has not
+        started yet. With a cursor, begin with its attempt, after the part that was already read.
+        """
+        place = cursor or Cursor()
+        following = query.follow and query.attempt in (0, allocation.attempt)
+        if allocation.type == AllocationType.TASK:
+            query = replace(query, whole=True)
+        wanted, done = place.attempt or query.attempt or self._written(allocation), 0
+        if not (place.attempt or query.attempt) and (named := _named(allocation, wanted)):
+            yield wanted, named
+        if following:
+            yield from _while_prepared(allocation, query, place, stopped)
+        while True:
+            if wanted and (not following or wanted < allocation.attempt or _begun(allocation)):
+                place.enter(wanted)
+                asked = replace(query, attempt=wanted, follow=following and wanted == allocation.attempt)
+                for batch in read(Attempt(allocation, wanted), asked, place, stopped):
+                    yield wanted, batch
+                done = wanted
+            if not following or (query.attempt and done):
+                return
+            while not stopped() and not (allocation.attempt > done and _begun(allocation)):
+                if allocation.status in states.ALLOCATION_TERMINAL:
+                    return
+                time.sleep(FOLLOW_PAUSE_S)
+                allocation.refresh_from_db(fields=LOOKED_AT)
+            if stopped():
+                return
+            wanted = allocation.attempt
+            if done:
+                yield wanted, [notice(f"attempt {wanted} begins")]
+
+
+def _while_prepared(
+    allocation: Allocation, query: LogQuery, place: Cursor, stopped: Callable[[], bool]
+) -> Iterator[Tagged]:
+    """Follow a build that comes before the first attempt. The log of that attempt continues after the cursor."""
+    while not allocation.attempt and not stopped():
+        if _built(allocation):
+            place.enter(1)
+            for batch in read(Attempt(allocation, 1), replace(query, attempt=1), place, stopped):
+                yield 1, batch
+            return
+        if allocation.status in states.ALLOCATION_TERMINAL:
+            return
+        time.sleep(FOLLOW_PAUSE_S)
+        allocation.refresh_from_db(fields=LOOKED_AT)
+
+
+def _built(allocation: Allocation) -> bool:
+    """Say whether the preparation of an allocation without an attempt builds its image, or has built it."""
+    return allocation.progress.startswith(BUILDING) or wrote(allocation, 1)
+
+
+def _named(allocation: Allocation, attempt: int) -> list[Piece]:
+    """Return a notice when the log is not that of the newest attempt."""
+    if attempt >= allocation.attempt or not allocation.current:
+        return []
+    text = f"this is the log of attempt {attempt}: attempt {allocation.attempt} has written nothing yet"
+    return [notice(text)]
+
+
+def _begun(allocation: Allocation) -> bool:
+    """Say whether the newest attempt has started. A row that waits for its start already has the new number.
+
+    The log of one whose image is being built begins with the output of the build.
+    """
+    over = allocation.status in states.ALLOCATION_TERMINAL
+    writes = allocation.status != Allocation.Status.PENDING or allocation.progress.startswith(BUILDING)
+    return allocation.attempt > 0 and (over or writes)
+
+
+class Attempt:
+    """The log of one attempt; implements `workers.streams.log.reader.Source`."""
+
+    def __init__(self, allocation: Allocation, number: int) -> None:
+        self.allocation = upcoming(allocation) if number > allocation.attempt else allocation
+        self.number = number
+
+    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+        """Yield the log from the execution."""
+        row = self.allocation
+        if self.number != row.attempt or row.status in states.ALLOCATION_TERMINAL:
+            raise ExecutorError(Cause.GONE, "the attempt has ended")
+        yield from live(row, query, stopped)
+
+    def kept(self, query: LogQuery) -> Iterator[list[Piece]]:
+        """Yield the log that was stored when the attempt ended."""
+        return files.read(
+            attempt_folder(self.allocation, self.number),
+            query.stream,
+            tail=query.tail,
+            since_ns=query.since_ns,
+            until_ns=query.until_ns,
+        )
+
+    def runs(self) -> bool:
+        """Say whether the attempt has not ended, by reading its row again."""
+        rows = Allocation.objects.filter(pk=self.allocation.pk, attempt__lte=self.number)
+        return rows.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
+
+    def wrote(self) -> bool:
+        """Say whether the attempt has written anything."""
+        with contextlib.suppress(ExecutorError):
+            if any(self.live(LogQuery(tail=1), never)):
+                return True
+        return wrote(self.allocation, self.number)
+
+
+def _batches(tagged: Iterator[Tagged]) -> Iterator[list[Piece]]:
+    for _, batch in tagged:
+        yield batch

@@ -1,0 +1,223 @@
+"""Stores logs: DMS_HOME/work/deployments/<deployment>/<node>.<allocation>/attempt-<n>/{stdout,stderr}.log.
+
+In the allocation's folder, `stdout.log` and `stderr.log` are links to the files of the newest attempt, because the
+original has its logs there. Earlier releases stored the files themselves there, and these can still be read.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import logging
+import os
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+from django.conf import settings
+
+from capabilities.connections import disconnect
+from capabilities.rules.numbers import NUMBERS
+from deployments.access.logs.query import LogQuery
+from deployments.access.logs.text import NOTICE, Piece, is_missing
+from deployments.models import Allocation
+from deployments.storage.secret.services import covers_of
+from node.workers.stopping import leave_if_stopping
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.process.shim import Log, times_of
+from workers.executors.registry import executors
+from workers.streams.log.files import MISSING, NAMES
+
+logger = logging.getLogger(__name__)
+PREFIX = "attempt-"
+# The archive with the results of an attempt, beside its log; see `workers.storage.files.results`.
+RESULTS = "results.tar"
+# This file says that no results will come from another node or site.
+OVER = ".results-over"
+
+
+def root() -> Path:
+    """Return the folder that holds a folder for each deployment."""
+    path: Path = settings.DMS_HOME.path("work", "deployments")
+    return path
+
+
+def folder_of(allocation: Allocation) -> Path:
+    """Return the folder of the allocation's stored logs."""
+    return root() / allocation.deployment_id / str(allocation)
+
+
+def attempt_folder(allocation: Allocation, attempt: int) -> Path:
+    """Return the folder with the log of one attempt. In earlier releases it is the allocation's own folder."""
+    folder = folder_of(allocation)
+    found = folder / f"{PREFIX}{attempt}"
+    old = folder / "stdout.log"
+    if not found.exists() and attempt == allocation.attempt and old.is_file() and not old.is_symlink():
+        return folder
+    return found
+
+
+def kept_attempts(allocation: Allocation) -> list[int]:
+    """Return the attempts whose logs are stored, oldest first."""
+    names = [path.name.removeprefix(PREFIX) for path in folder_of(allocation).glob(f"{PREFIX}*")]
+    return sorted(int(name) for name in names if name.isdigit())
+
+
+def wrote(allocation: Allocation, attempt: int) -> bool:
+    """Say whether the attempt's stored log has any text."""
+    folder = attempt_folder(allocation, attempt)
+    return any(_size(folder / f"{name}.log") for name in NAMES.values())
+
+
+def live(
+    allocation: Allocation, query: LogQuery, stopped: Callable[[], bool] = lambda: False
+) -> Iterator[list[Piece]]:
+    """Yield the log from the executor, without the values of secrets.
+
+    ExecutorError when this fails, with the cause `gone` without an execution.
+    """
+    executor = executors(allocation.node.identity.did).get(allocation.executor)
+    if executor is None or not allocation.execution_id:
+        raise ExecutorError(Cause.GONE, "the allocation has not started yet")
+    covers = covers_of(allocation)
+    if query.follow:
+        disconnect()
+    yield from covers.hide(executor.pieces(allocation.execution_id, query, stopped))
+
+
+def keep_logs(allocation: Allocation) -> None:
+    """Copy the log of the current attempt to files, before its execution is removed.
+
+    An error only loses the log, and never prevents the end of the attempt. An incomplete copy never replaces a longer
+    one.
+    """
+    try:
+        with _locked(folder_of(allocation)) as folder:
+            _keep(allocation, folder / f"{PREFIX}{allocation.attempt}")
+            _lead(folder, allocation.attempt)
+            _drop_oldest(allocation)
+    except OSError as error:
+        logger.warning("storing the log of %s: %s", allocation.pk, error)
+    except Exception:
+        logger.exception("storing the log of %s", allocation.pk)
+
+
+@contextlib.contextmanager
+def _locked(folder: Path) -> Iterator[Path]:
+    """Lock the folder, so that a copy made before the attempt's end cannot replace the final copy."""
+    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    handle = os.open(folder / ".lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX)
+        yield folder
+    finally:
+        os.close(handle)
+
+
+def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[Piece]]) -> None:
+    """Store a log from another site. OSError, or an exception of `batches`, leaves the stored log unchanged."""
+    with _locked(folder_of(allocation)) as folder:
+        target = folder / f"{PREFIX}{attempt}"
+        target.mkdir(exist_ok=True, mode=0o700)
+        fresh = target / ".new"
+        try:
+            shutil.rmtree(fresh, ignore_errors=True)
+            fresh.mkdir(mode=0o700)
+            _write(batches, fresh)
+            _replace_all(fresh, target, whole=True)
+        finally:
+            shutil.rmtree(fresh, ignore_errors=True)
+        _lead(folder, max(kept_attempts(allocation)))
+        _drop_oldest(allocation)
+
+
+def _keep(allocation: Allocation, folder: Path) -> None:
+    folder.mkdir(exist_ok=True, mode=0o700)
+    fresh = folder / ".new"
+    try:
+        for last in (False, True):
+            shutil.rmtree(fresh, ignore_errors=True)
+            fresh.mkdir(mode=0o700)
+            fault = _copy(allocation, fresh)
+            if fault is None or last or not fault.transient:
+                break
+        if fault is not None:
+            logger.warning("the log of %s: %s", allocation.pk, fault.detail)
+        _replace_all(fresh, folder, whole=fault is None)
+    finally:
+        shutil.rmtree(fresh, ignore_errors=True)
+
+
+def _copy(allocation: Allocation, folder: Path) -> ExecutorError | None:
+    """Write the executor's log to `folder`. Return the error if the executor could not deliver all of it."""
+    try:
+        _write(live(allocation, LogQuery()), folder)
+    except ExecutorError as error:
+        return error
+    return None
+
+
+def _write(batches: Iterable[list[Piece]], folder: Path) -> None:
+    logs = {
+        number: Log(str(folder / f"{name}.log"), 2 * NUMBERS.log_max_bytes) for number, name in NAMES.items()
+    }
+    wrote = 0
+    missing: list[bytes] = []
+    try:
+        for batch in batches:
+            leave_if_stopping()
+            for at_ns, number, payload in batch:
+                if number == NOTICE and is_missing(payload):
+                    missing.append(payload)
+                if number in logs:
+                    logs[number].write(payload, at_ns, switched=number != wrote)
+                    wrote = number
+    finally:
+        for log in logs.values():
+            log.close()
+        if missing:
+            (folder / MISSING).write_bytes(b"".join(missing))
+
+
+def _replace_all(fresh: Path, folder: Path, *, whole: bool) -> None:
+    for name in NAMES.values():
+        _replace(fresh / f"{name}.log", folder / f"{name}.log", whole=whole)
+    if (fresh / MISSING).exists():
+        (fresh / MISSING).replace(folder / MISSING)
+    elif whole:
+        (folder / MISSING).unlink(missing_ok=True)
+
+
+def _replace(fresh: Path, path: Path, *, whole: bool) -> None:
+    size = _size(fresh)
+    if (not whole or not size) and path.exists() and _size(path) >= size:
+        return
+    for name in ("", ".1"):
+        for one in (Path(times_of(f"{fresh}{name}")), Path(f"{fresh}{name}")):
+            target = path.parent / one.name
+            if one.exists():
+                one.replace(target)
+            else:
+                target.unlink(missing_ok=True)
+
+
+def _size(path: Path) -> int:
+    older = path.with_name(f"{path.name}.1")
+    return sum(one.stat().st_size for one in (path, older) if one.exists())
+
+
+def _lead(folder: Path, attempt: int) -> None:
+    """Let the links in the allocation's folder point to the newest attempt."""
+    for name in NAMES.values():
+        link, made = folder / f"{name}.log", folder / f".{name}.link"
+        target = f"{PREFIX}{attempt}/{name}.log"
+        if link.is_symlink() and os.readlink(link) == target:  # noqa: PTH115
+            continue
+        made.unlink(missing_ok=True)
+        made.symlink_to(target)
+        made.replace(link)
+
+
+def _drop_oldest(allocation: Allocation) -> None:
+    for attempt in kept_attempts(allocation)[: -NUMBERS.log_attempts_kept]:
+        shutil.rmtree(folder_of(allocation) / f"{PREFIX}{attempt}", ignore_errors=True)

@@ -1,0 +1,153 @@
+"""Opens terminals in allocations, by the executor of this node or through the node or site that runs them."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+
+from django.conf import settings
+from django.utils import timezone
+
+from deployments.access.exec.services import exec_end, execs_forget, execs_lost
+from deployments.models import Allocation
+from deployments.outside import Command, Terminal, Unopened
+from deployments.remote.services.routing import site_of
+from deployments.rules import states
+from deployments.rules.browsing import COPYING
+from deployments.storage.files.services import results_left
+from node.models import Volume
+from node.selectors import local_node
+from node.volume.services import volumes_set_aside
+from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.docker.folders import ENGINE
+from workers.executors.docker.hooks.pausing import pauses_end
+from workers.executors.registry import executors
+from workers.remote.nodes.client import VOLUME, NodeTerminal, on_other_node
+from workers.remote.terminal import open_remote, open_remote_volume
+from workers.storage.browse.packer import name_of
+from workers.storage.browse.room import room_in, room_of
+from workers.storage.browse.source import in_folder, kept
+from workers.storage.files.held import Packing
+from workers.storage.files.results import results_of
+from workers.storage.transfer.here import end_in
+from workers.storage.volume.folders import folder_of, set_aside
+
+logger = logging.getLogger(__name__)
+NO_ANSWER = frozenset({Cause.GONE, Cause.ENGINE_UNREACHABLE})
+
+
+class AllocationTerminals:
+    """The `TerminalSource` of this site."""
+
+    def open(self, allocation_id: str, command: Command) -> Terminal:
+        """Run `command` inside the allocation; see `deployments.outside.TerminalSource`."""
+        try:
+            allocation = allocation_row(allocation_id)
+            if command.files and allocation.status in states.ALLOCATION_TERMINAL:
+                return _of_ended(allocation, command)
+            if site_of(allocation):
+                return open_remote(allocation, command)
+            if on_other_node(allocation.node):
+                return NodeTerminal(allocation.node, allocation.pk, command)
+            executor, execution_id = executor_of(allocation)
+            if command.files == "unpack":
+                command = replace(command, room=room_in(allocation))
+            return executor.open_terminal(execution_id, command)
+        except ExecutorError as error:
+            code = str(error.cause) if error.cause in NO_ANSWER else "exec_failed"
+            raise Unopened(code, error.detail) from error
+
+    def open_volume(self, volume_id: int, command: Command) -> Terminal:
+        """Work on the files of a volume; see `deployments.outside.TerminalSource`."""
+        volume = Volume.objects.select_related("node").filter(pk=volume_id, delete_wanted=False).first()
+        if volume is None:
+            raise Unopened("not_found", "the volume no longer exists")
+        if volume.missing_at:
+            raise Unopened("gone", f"the files of the volume {volume.name} on {volume.node.name} are gone")
+        if bool(volume.incoming_at) != (command.files == "receive"):
+            state = "a copy that is not whole yet" if volume.incoming_at else "whole, and receives no copy"
+            raise Unopened("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
+        if volume.node.site:
+            return open_remote_volume(volume, command)
+        if on_other_node(volume.node):
+            return NodeTerminal(volume.node, volume.pk, command, VOLUME)
+        if volume.copy_key:  # a copy may have just replaced it
+            volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
+        folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
+        if command.files == "unpack":
+            command = replace(command, room=room_of(volume, folder))
+        try:
+            return end_in(volume, command) if command.files in COPYING else in_folder(folder, command)
+        except ExecutorError as error:
+            raise Unopened("exec_failed", error.detail) from error
+
+    def runs(self, allocation_id: str) -> bool:
+        """Say whether the allocation's execution runs, as its executor sees it."""
+        allocation = allocation_row(allocation_id)
+        if site_of(allocation) or on_other_node(allocation.node):
+            return allocation.status == Allocation.Status.RUNNING  # as its node or site reported last
+        try:
+            executor, execution_id = executor_of(allocation)
+            return executor.inspect(execution_id).state is State.RUNNING
+        except ExecutorError:
+            return False
+
+    def end(self, allocation_id: str, handle: str) -> None:
+        """End the processes that a terminal left behind. Another site does so itself when the socket closes."""
+        allocation = allocation_row(allocation_id)
+        if site_of(allocation):
+            return
+        try:
+            executor, execution_id = executor_of(allocation)
+            executor.end_terminal(execution_id, handle)
+        except ExecutorError as error:
+            logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
+
+
+def _of_ended(allocation: Allocation, command: Command) -> Terminal:
+    """Read the results of an ended allocation. A copy of a path that was not stored whole comes from where it ran."""
+    path = command.argv[0] if command.argv else "/"
+    if command.files != "pack" or not (there := results_left(allocation).held_as(path)):
+        return kept(allocation, command)
+    try:
+        if site_of(allocation):
+            return open_remote(allocation, command)
+        if on_other_node(allocation.node):
+            return NodeTerminal(allocation.node, allocation.pk, command)
+        return Packing(*executor_of(allocation), there, name_of(path))
+    except (Unopened, ExecutorError) as fault:
+        if results_of(allocation) is None:
+            raise
+        return kept(allocation, command, f"only the stored part has come: {fault.detail}")
+
+
+def allocation_row(allocation_id: str) -> Allocation:
+    """Return the allocation with its node, without its long column."""
+    return Allocation.objects.select_related("node__identity").defer("spec").get(pk=allocation_id)
+
+
+def executor_of(allocation: Allocation) -> tuple[Executor, str]:
+    """Return the executor of this node that runs the allocation, and its name of the current attempt."""
+    executor = executors(allocation.node.identity.did).get(allocation.executor)
+    if executor is None or not allocation.execution_id:
+        raise ExecutorError(Cause.GONE, "the allocation does not run on this node")
+    return executor, allocation.execution_id
+
+
+def clear_up() -> None:
+    """End the sessions and pauses whose process here has died, and delete old records. Safe to run twice."""
+    now = timezone.now()
+    source = AllocationTerminals()
+    for session in execs_lost(now, local_node().pk):
+        if session.handle and session.allocation_id and not session.files:
+            source.end(session.allocation_id, session.handle)
+        exec_end(
+            session,
+            exit_code=None,
+            reason="lost",
+            bytes_in=session.bytes_in,
+            bytes_out=session.bytes_out,
+        )
+    execs_forget(now)
+    pauses_end(ENGINE, settings.DMS_HOME.root)
