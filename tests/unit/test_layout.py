@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+from graphlib import TopologicalSorter
 
+import grimp
 import pytest
 
 from node.actors.registry import REGISTRY
@@ -12,9 +14,10 @@ from tests.support.require import ROOT
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
 FILES_MAX = 20
 PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+GUIDE = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
 # | `/dms/deployment`, `/dms/ensemble` | `deployments/remote` |
 ROW = re.compile(r"^\| ((?:`/[^`]+`(?:, )?)+) \| `([^`]+)` \|$", re.MULTILINE)
-FOLDERS = {path: folder for paths, folder in ROW.findall(PAGE) for path in re.findall(r"`([^`]+)`", paths)}
+FOLDERS = {path: folder for paths, folder in ROW.findall(GUIDE) for path in re.findall(r"`([^`]+)`", paths)}
 
 
 def test_a_folder_has_at_most_twenty_files():
@@ -26,14 +29,17 @@ def test_a_folder_has_at_most_twenty_files():
 
 @pytest.mark.parametrize("room", ROOMS)
 def test_the_page_names_every_topic(room):
-    row = re.search(rf"^\| `{room}` \| (.*`.*) \|$", PAGE, re.MULTILINE)
-    assert row, f"docs/architecture.md has no topics of {room}"
+    section = PAGE.partition(f"### `{room}`")[2].partition("\n#")[0]
     topics = {one.parent.name for one in (ROOT / room).glob("*/__init__.py")} - {
         "migrations",
         "rules",
         "services",
     }
-    assert topics - set(re.findall(r"`(\w+)`", row[1])) == set()
+    assert topics - set(re.findall(r"`(\w+)`", section)) == set()
+
+
+def test_the_page_has_at_most_12_kb():
+    assert len(PAGE.encode()) <= 12_000
 
 
 def test_a_behavior_lies_where_its_path_says():
@@ -49,10 +55,24 @@ def test_a_behavior_lies_where_its_path_says():
     assert astray == []
 
 
-def test_the_unit_tests_of_deployments_lie_in_folders_like_its_own():
-    tests = ROOT / "tests" / "unit" / "deployments"
+@pytest.mark.parametrize("room", ROOMS)
+def test_the_unit_tests_lie_in_folders_like_the_source(room):
+    tests = ROOT / "tests" / "unit" / room
     folders = {one.parent.relative_to(tests) for one in tests.rglob("test_*.py")}
-    assert {str(folder) for folder in folders if not (ROOT / "deployments" / folder).is_dir()} == set()
+    assert {str(folder) for folder in folders if not (ROOT / room / folder).is_dir()} == set()
+
+
+def test_no_module_of_deployments_imports_one_that_imports_it():
+    graph = grimp.build_graph(*ROOMS, exclude_type_checking_imports=True, cache_dir=None)
+    imported = {
+        module: {
+            other
+            for other in graph.find_modules_directly_imported_by(module)
+            if other.split(".")[0] == "deployments"
+        }
+        for module in graph.find_descendants("deployments")
+    }
+    assert list(TopologicalSorter(imported).static_order())  # it raises an error with a circle
 
 
 def test_only_the_gate_asks_for_budget_quota_consent_and_allowances():

@@ -14,7 +14,7 @@ from websockets.asyncio.server import ServerConnection, serve
 
 from dmsweb.asgi import application
 from tests.unit.dmsweb.sockets import PATIENCE_S
-from tests.unit.dmsweb.test_exec import Played
+from tests.unit.dmsweb.sockets.test_exec import Played
 
 HTTP_PORT, SOCKET_PORT = 80, 81
 Headers = dict[str, str]

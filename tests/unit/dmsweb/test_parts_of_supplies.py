@@ -16,7 +16,7 @@ from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import fetch
 from deployments.storage.image.services import image_add
 from node.models import Image
-from tests.unit.workers.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
+from tests.unit.workers.storage.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
 from workers.images import named
 from workers.images.cleaning import full_for
 

@@ -23,7 +23,7 @@ from deployments.remote.services.grants import ensemble_grant, ensemble_ungrant
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
-from tests.unit.dmsweb.test_exec import heard, numbers, running, source
+from tests.unit.dmsweb.sockets.test_exec import heard, numbers, running, source
 
 __all__ = ["numbers", "source"]
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.asyncio]

@@ -28,7 +28,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.array.batch import TASK, Batch, ask
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
-from tests.unit.workers.test_file_store import filled
+from tests.unit.workers.storage.test_file_store import filled
 
 
 @pytest.fixture

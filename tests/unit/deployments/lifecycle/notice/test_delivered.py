@@ -35,9 +35,9 @@ from tests.unit.deployments.billing.cost.books import Partner, charged
 from tests.unit.deployments.lifecycle.notice import causes
 from tests.unit.deployments.lifecycle.notice.causes import ALWAYS, completes, crashes, one, running
 from tests.unit.deployments.played_site import Provider, known
-from tests.unit.dmsweb.notice.conftest import work
 from tests.unit.node.doorway import House
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.notice.conftest import work
 from tests.unit.node.other_site import reachable
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers

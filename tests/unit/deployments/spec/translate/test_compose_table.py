@@ -157,7 +157,7 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
 # sets no hardware address.
 HELD_BY = {
     "file name": "unit/deployments/spec/translate/test_compose_project.py::test_the_projects_name",
-    "mac_address": "unit/workers/test_docker_options.py::test_harmless_options_need_no_allowance",
+    "mac_address": "unit/workers/executors/test_docker_options.py::test_harmless_options_need_no_allowance",
     "gpus": "unit/deployments/spec/translate/test_compose_members.py::test_gpus_are_asked_for_by_their_number",
     "scale": "unit/deployments/spec/translate/test_compose_members.py::test_scale_is_the_number_of_copies",
 }

@@ -1,0 +1,134 @@
+"""A service token opens one private service for a program, until it is revoked or the right ends."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import httpx
+import pytest
+from asgiref.sync import sync_to_async
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment, ServiceToken
+from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.token.services import token_create
+from dmsweb.proxy import gate
+from node.actors.invocation import invoke
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import played, tree
+from tests.unit.deployments.updating import service as described
+from tests.unit.dmsweb.behind_open import Service, site_before_a_service
+from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
+
+pytestmark = pytest.mark.django_db(transaction=True)
+WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}
+
+
+class Scene:
+    """Bob's private services `web` and `api`. Charlie may use them, and has a token for `web`."""
+
+    def __init__(self, people: Any, service: Service) -> None:
+        self.people, self.service, self.shop = people, service, Shop(people)
+        self.shop.run(web=described(), api=described())
+        self.shop.ask("publish", **WEB, Access="login")
+        self.api = self.shop.ask("open", **WEB | {"AllocationName": "api"}, Web=True)["WebName"]
+        self.shop.ask("share", ID="shop", With="charlie", Level="use")
+        self.made = self.ask("charlie", "new", **WEB)
+
+    def ask(self, who: str, verb: str, **payload: Any) -> dict[str, Any]:
+        path, asked = f"/dms/node/deployment/open/token/{verb}", {"EnsembleID": "bob/shop"} | payload
+        return invoke(identity=self.people.identity(who), path=path, payload=asked, source="rest").wire()
+
+    async def get(self, host: str = "127.0.0.1", token: str = "", **more: str) -> httpx.Response:
+        headers = {"Host": host, "X-DMS-Token": token or self.made["Token"]} | more
+        async with httpx.AsyncClient(trust_env=False) as client:
+            return await client.get(f"http://127.0.0.1:{self.service.site_port}/api/v1/me/", headers=headers)
+
+    def deploy_again(self, *, ended_days_ago: int) -> None:
+        ended = timezone.now() - timedelta(days=ended_days_ago)
+        Deployment.objects.update(status="Completed", completed_at=ended)
+        given = tree(web=described()) | {"metadata": {"name": "shop"}}
+        played(world.submit(self.people.node, self.people.identity("bob"), given))
+
+
+@pytest.fixture
+async def scene(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
+    monkeypatch.setattr(gate, "NUMBERS", replace(NUMBERS, visit_recheck_s=1e-6))
+    async with site_before_a_service(monkeypatch) as service:
+        yield await sync_to_async(Scene)(people, service)
+
+
+async def test_the_service_gets_authorization_and_never_the_token(scene: Scene) -> None:
+    for host in ("127.0.0.1", "shop.localhost"):
+        assert (await scene.get(host, Authorization="Bearer its-own")).text == "ok"
+        assert b"authorization: Bearer its-own\r\n" in scene.service.heard[-1]
+    assert not any(b"dms" in head.lower() for head in scene.service.heard)
+
+
+async def test_a_token_opens_nothing_else(scene: Scene) -> None:
+    assert (await scene.get(f"{scene.api}.localhost", Accept="text/html")).status_code == 401
+    assert (await scene.get(token=scene.made["Key"])).status_code == 401
+    assert (await scene.get("unknown.example")).status_code == 400
+    assert scene.service.heard == []
+
+
+async def test_an_answer_at_the_address_of_the_site_leaves_nothing_there(scene: Scene) -> None:
+    scene.service.answer = b"HTTP/1.1 204 OK\r\nSet-Cookie: a=1\r\nCache-Control: max-age=99\r\n\r\n"
+    there, own = (await scene.get()).headers, (await scene.get("shop.localhost")).headers
+    assert (there.get("set-cookie"), there["cache-control"]) == (None, "no-store")
+    assert there["content-security-policy"] == "sandbox"
+    assert ("a=1" in own["set-cookie"], own["cache-control"]) == (True, "max-age=99")
+
+
+ENDS = {
+    "revoked by its creator": lambda scene: scene.ask("charlie", "revoke", Key=scene.made["Key"]),
+    "revoked by the owner": lambda scene: scene.ask("bob", "revoke", Key=scene.made["Key"]),
+    "expired": lambda scene: ServiceToken.objects.update(expires_at=timezone.now()),
+    "account disabled": lambda scene: user_switch(scene.people.charlie, active=False),
+    "share lowered": lambda scene: scene.shop.ask("share", ID="shop", With="charlie", Level="see"),
+    "service dropped and added": lambda scene: (
+        scene.shop.apply(api=described()),
+        scene.shop.apply(api=described(), web=described()),
+    ),
+}
+
+
+@pytest.mark.parametrize("how", ENDS)
+async def test_a_token_ends_with_the_right(scene: Scene, how: str) -> None:
+    assert (await scene.get()).status_code == 200
+    await sync_to_async(ENDS[how])(scene)
+    assert {(await scene.get(host)).status_code for host in ("127.0.0.1", "shop.localhost")} <= {401, 403}
+
+
+@pytest.mark.parametrize(("days", "status"), [(0, 200), (30, 401)])
+async def test_a_token_opens_the_next_version_but_no_later_use_of_the_name(
+    scene: Scene, days: int, status: int
+) -> None:
+    token = (await sync_to_async(scene.ask)("bob", "new", **WEB))["Token"]
+    await sync_to_async(scene.deploy_again)(ended_days_ago=days)
+    assert (await scene.get(token=token)).status_code == status
+
+
+def test_people_who_only_use_a_deployment_see_only_their_own_tokens(people: Any) -> None:
+    scene = Scene(people, Service())
+    key = scene.ask("bob", "new", **WEB)["Key"]
+    assert [len(scene.ask(who, "list")["Tokens"]) for who in ("charlie", "bob")] == [1, 2]
+    with pytest.raises(Refusal, match="no token with this key"):
+        scene.ask("charlie", "revoke", Key=key)
+
+
+def test_a_token_does_not_outlast_the_api_token_that_creates_it(people: Any, client: Any) -> None:
+    Scene(people, Service())
+    headers = {"authorization": f"Bearer {token_create(people.bob, days=1)}"}
+
+    def new(**more: Any) -> Any:
+        path = "/api/v1/dms/node/deployment/open/token/new"
+        return client.post(path, WEB | more, content_type="application/json", headers=headers)
+
+    assert new(ForS=2 * 86_400).status_code == 403
+    assert ServiceToken.objects.get(key=new().json()["Key"]).expires_at < timezone.now() + timedelta(days=1)

@@ -1,0 +1,207 @@
+"""Taking a right lists the ways that stay open. The door agrees, and the named commands close them."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.test import Client
+
+from capabilities.anchor import contexts
+from capabilities.key.rules.did import did_of
+from capabilities.models import Token as TokenRow
+from capabilities.rules.numbers import NUMBERS
+from capabilities.services import delegate, grant, key_of_identity, root_add
+from capabilities.token.rules.tokens import Token
+from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.token.services import token_create, token_find
+from node.actors import invocation
+from node.models import Peer, ShownToken
+from node.peers.exclusions import forget
+from node.peers.services.peers import peer_learn
+from tests.unit.dmsweb.conftest import Dms
+from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check, given, lets_in
+from tests.unit.node.doorway import House, Sender, house
+from tests.unit.node.other_site import Other
+
+pytestmark = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
+THIRD = did_of(ORG.public)
+
+
+@pytest.fixture
+def here() -> Iterator[House]:
+    with house() as made:
+        yield made
+    forget()
+
+
+def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
+    return invocation.invoke(identity=here.root, path=path, payload=payload, source="rest").wire()
+
+
+def granted(here: House, did: str, *paths: str, anchored: bool = False) -> tuple[Token, int]:
+    token = grant(here.node.identity, did, paths or ["/test"], timedelta(days=1))
+    if anchored:
+        contexts.anchors_add("dms", require=[token])
+    return token, TokenRow.objects.latest("pk").pk
+
+
+def joined(here: House) -> tuple[Sender, int]:
+    sender = Sender()
+    peer_learn(Other(key=sender.key).record(), Peer.Via.JOINED)
+    return sender, granted(here, sender.did, anchored=True)[1]
+
+
+def close(here: House, command: Dms, way: dict[str, Any]) -> None:
+    for line in way["Command"].split(" && "):
+        words = shlex.split(line)[1:]
+        if words[:2] == ["peers", "end"]:  # this verb needs a running site
+            call(here, "/dms/node/peers/end", DID=words[2])
+        else:
+            command(*words)
+
+
+def test_a_site_that_a_third_one_lets_in_is_told_apart_from_one_that_is_out(
+    here: House, command: Dms
+) -> None:
+    sender, number = joined(here)
+    granted(here, THIRD, anchored=True)
+    # Its own token decides about this message. The other one only comes along.
+    own, third = Token.parse(TokenRow.objects.get(pk=number).document), given(ORG, sender.did, WHO)
+    assert lets_in(here, sender, own, third)
+    (way,) = command("cap", "revoke", str(number))["ways"]
+    assert "holds a token from" in way["Through"]
+    assert (way["Capabilities"], way["Command"]) == ([WHO], f"./dms peers end {sender.did}")
+    assert "its jobs here are stopped" in way["Effect"]
+    assert check(here, sender.did)["Allowed"] and lets_in(here, sender, own, third)
+    close(here, command, way)
+    assert not check(here, sender.did)["Allowed"] and not lets_in(here, sender, own, third)
+    assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
+
+
+def test_a_token_that_a_trusted_site_could_give_is_named(here: House) -> None:
+    sender, number = joined(here)
+    assert call(here, "/dms/cap/revoke", ID=number)["Ways"] == []
+    granted(here, THIRD, anchored=True)
+    (way,) = call(here, "/dms/cap/revoke", ID=number)["Ways"]
+    assert "has shown none" in way["Through"]
+    assert not check(here, sender.did)["Allowed"]
+
+
+def test_a_token_that_was_shown_counts_once_its_issuer_is_trusted(here: House) -> None:
+    sender, number = joined(here)
+    call(here, "/dms/cap/revoke", ID=number)
+    assert not lets_in(here, sender, given(ORG, sender.did))
+    assert not check(here, sender.did)["Allowed"]
+    granted(here, THIRD, anchored=True)
+    assert check(here, sender.did)["Allowed"]
+
+
+def test_each_way_of_a_key_has_a_command_that_closes_it(here: House, command: Dms) -> None:
+    sender = Sender().trusted()
+    number = granted(here, sender.did)[1]
+    granted(here, sender.did, WHO)
+    granted(here, sender.did, "/dms/node/status")  # not what is taken
+    root_add(did_of(STRANGER.public))
+    contexts.anchors_add("dms", require=[given(here.key, sender.did), given(here.key, THIRD, "/")])
+    brought = [given(ORG, sender.did), given(STRANGER, sender.did)]
+    assert all(lets_in(here, sender, token) for token in brought)
+    ways = call(here, "/dms/cap/revoke", ID=number)["Ways"]
+    assert len(ways) == 5
+    for way in ways:
+        assert check(here, sender.did)["Allowed"] and lets_in(here, sender, *brought)
+        close(here, command, way)
+    assert not check(here, sender.did)["Allowed"] and not lets_in(here, sender, *brought)
+
+
+def test_a_removed_anchor_leaves_the_token_of_the_agreement(here: House, command: Dms) -> None:
+    sender = Sender()
+    token, number = granted(here, sender.did, anchored=True)
+    (way,) = call(here, "/dms/cap/remove", Kind="require", Key=token.key)["Ways"]
+    assert way["Command"] == f"./dms cap revoke {number}"
+    root_add(sender.did)
+    assert command("cap", "remove", "--root", sender.did)["ways"] == [way]
+    assert lets_in(here, sender)
+    close(here, command, way)
+    assert not lets_in(here, sender)
+
+
+def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms) -> None:
+    sender, friend = joined(here)[0], Sender()
+    (way,) = call(here, "/dms/node/peers/block", DID=sender.did)["Ways"]
+    passed_on = given(sender.key, friend.did)
+    assert lets_in(here, friend, passed_on)
+    close(here, command, way)
+    assert not lets_in(here, friend, passed_on)
+
+
+def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> None:
+    other = Other()
+    peer_learn(other.record(), Peer.Via.JOINED)
+    grant(people.node.identity, other.did, ["/test"], timedelta(days=1))
+    page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
+    forget()
+    assert "it gets none. Still open: 1 way" in page and f'data-copy="./dms peers end {other.did}"' in page
+
+
+def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: Dms) -> None:
+    role_assign(here.person.user, "deployer")
+    granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
+    number = granted(here, here.person.did, "/dms/node/deployment/new")[1]
+    (way,) = command("user", "role", here.person.user.username, "viewer")["ways"]
+    assert (way["Capabilities"], way["Command"]) == (
+        ["/dms/node/deployment/new"],
+        f"./dms cap revoke {number}",
+    )
+
+
+def test_the_grants_of_a_disabled_account_count_neither_at_the_door_nor_in_a_check(here: House) -> None:
+    sender = Sender(key=key_of_identity(here.person))
+    granted(here, sender.did)
+    assert check(here, sender.did)["Allowed"] and lets_in(here, sender)
+    user_switch(here.person.user, active=False)
+    assert not lets_in(here, sender)
+    assert "is disabled" in check(here, sender.did)["Why"]
+
+
+def test_a_revoked_api_token_names_those_that_were_made_with_it(people) -> None:
+    def post(text: str, path: str, **body: Any) -> Any:
+        return Client().post(
+            f"/api/v1{path}", body, "application/json", headers={"authorization": f"Bearer {text}"}
+        )
+
+    first = token_create(people.bob, "first")
+    second = post(first, "/dms/token/new", Name="second").json()
+    third = post(second["Token"], "/dms/token/new", Name="third").json()
+    other = token_create(people.bob, "other")
+    assert len(post(other, "/dms/token/revoke", Key=second["Key"]).json()["Ways"]) == 1
+    (way,) = post(other, "/dms/token/revoke", Key=token_find(first).token_key).json()["Ways"]
+    *_, path, asked = shlex.split(way["Command"])
+    assert post(other, path, **json.loads(asked)).json() == {"Ways": []}
+    assert post(third["Token"], "/dms/token/list").status_code == 401
+
+
+def test_only_a_root_learns_of_the_tokens_of_others(here: House) -> None:
+    friend = Sender().did
+    granted(here, here.person.did, "/test", "/dms/cap/revoke")
+    granted(here, friend)
+    key = delegate(here.person, friend, ["/test"], timedelta(hours=1)).key
+    answer = invocation.invoke(
+        identity=here.person, path="/dms/cap/revoke", payload={"Key": key}, source="rest"
+    )
+    assert answer.wire()["Ways"] == []
+    assert len(call(here, "/dms/cap/revoke", Key=key)["Ways"]) == 1
+
+
+def test_what_senders_show_takes_bounded_room(here: House) -> None:
+    stranger, (site, _) = Sender(), joined(here)
+    assert not lets_in(here, stranger, given(ORG, stranger.did))
+    assert not ShownToken.objects.exists()
+    for _ in range(NUMBERS.shown_tokens_max // 8 + 1):
+        assert lets_in(here, site, *(given(ORG, site.did) for _ in range(8)))
+    assert ShownToken.objects.count() == NUMBERS.shown_tokens_max

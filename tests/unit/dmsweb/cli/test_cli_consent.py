@@ -1,0 +1,144 @@
+"""The commands with which people choose whose machines run their work, and owners pause lending."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.models import Organisation, Team
+from capabilities.rules.refusal import Refusal
+from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.main import run
+from node.actors.invocation import invoke
+from node.models import Peer
+from tests.unit.deployments import world
+from tests.unit.dmsweb.pages.test_pages_lending import guest
+
+__all__ = ["guest"]
+COMPOSE = "name: shop\nservices:\n  web:\n    image: web:${TAG}\n"
+
+
+class Terminal:
+    """The command line of one person. Its requests go to the site in this process."""
+
+    def __init__(self, people: Any, capsys: pytest.CaptureFixture[str]) -> None:
+        self.people, self.capsys, self.person = people, capsys, "alice"
+
+    def __call__(self, line: str, code: int = 0) -> str:
+        ended, said = run(line.split()), self.capsys.readouterr()
+        assert ended == code, said
+        return said.out + said.err
+
+    def call(self, path: str, payload: dict[str, Any] | None = None) -> Any:
+        identity = self.people.identity(self.person)
+        return invoke(identity=identity, path=path, payload=payload or {}, source="rest").wire()
+
+    def get(self, path: str, **params: Any) -> Any:
+        answer = self.people.client(self.person).get(f"/api/v1{path}", params)
+        if answer.status_code != 200:
+            raise Refusal("refused", answer.text, status=answer.status_code)
+        return answer.json()
+
+
+@pytest.fixture
+def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: Any, tmp_path: Path) -> Terminal:
+    terminal = Terminal(people, capsys)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DMS_HOME", str(tmp_path))
+    monkeypatch.setattr(Session, "call", terminal.call)
+    monkeypatch.setattr(Session, "get", terminal.get)
+    tree = world.ensemble({"one": world.allocation("service")}, metadata={"name": "mine"})
+    Path("ensemble.json").write_text(json.dumps(tree))
+    return terminal
+
+
+def test_lending_lists_the_work_of_other_sites(dms, guest):
+    said = dms("lending")
+    assert "this site lends to physics-lab" in said
+    assert "lends 0.5 cores" in said
+    assert said.splitlines()[-1].split()[:3] == [guest.key[:8], "fit", "physics-lab"]
+    assert [one["ID"] for one in json.loads(dms("lending --json"))["Work"]] == [guest.key]
+
+
+def test_only_an_administrator_pauses_and_resumes_lending(dms):
+    assert "alice has paused lending" in dms("lending pause")
+    dms.person = "bob"
+    assert "/dms/node/onboarding/lending/pause" in dms("lending resume", 1)
+    assert LendingPause.objects.exists()
+    dms.person = "alice"
+    assert "lends to no other site yet" in dms("lending resume")
+    assert not LendingPause.objects.exists()
+
+
+def test_own_machines_sets_and_shows_the_choice_of_a_person(dms, people):
+    dms.person = "bob"
+    assert dms("own-machines on") == dms("own-machines") == "your work stays on the machines of this site\n"
+    assert OwnMachinesRule.objects.get().identity == people.identity("bob")
+    assert "may use the machines of other owners" in dms("own-machines off")
+    assert not OwnMachinesRule.objects.exists()
+
+
+def test_own_machines_sets_the_choice_of_a_team(dms):
+    team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
+    assert "--team needs on or off" in dms("own-machines --team lab/x", 2)
+    assert "the team lab/x stays" in dms("own-machines on --team lab/x")
+    assert OwnMachinesRule.objects.get().team == team
+    assert "the work of the team lab/x may use the machines of other owners" in dms(
+        "own-machines off --team lab/x"
+    )
+    assert not OwnMachinesRule.objects.exists()
+
+
+def test_accept_site_names_the_site_that_it_accepts_or_takes_back(dms):
+    did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
+    dms.person = "bob"
+    assert "knows no site 'physics'" in dms("accept-site physics", 1)
+    assert "except for physics-lab" in dms("accept-site physics-lab")
+    assert AcceptedSite.objects.get().site == did
+    assert "physics-lab is no longer accepted" in dms("accept-site physics-lab --off")
+    assert "has not accepted" in dms("accept-site physics-lab --off", 1)
+    dms("own-machines on")
+    assert dms("accept-site physics-lab").startswith("physics-lab is accepted\nyour work stays")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "deploy -f ensemble.json",
+        "apply -f ensemble.json",
+        "run -d --executor process",
+        "run -d --service web",
+    ],
+)
+def test_the_option_keeps_a_new_deployment_on_own_machines(dms, line):
+    Path("compose.yaml").write_text(COMPOSE.replace("${TAG}", "1"))
+    dms(f"{line} --own-machines{' true' if line.startswith('run') else ''}")
+    assert Deployment.objects.get().machines == "own"
+
+
+def test_apply_stores_the_option_although_the_file_is_the_same(dms):
+    dms("apply -f ensemble.json")
+    assert Deployment.objects.get().machines == "any"
+    for option in ("--own-machines", ""):
+        dms(f"apply -f ensemble.json {option}")
+        assert Deployment.objects.get().machines == "own"
+
+
+def test_a_plan_with_the_option_says_why_no_other_site_bids(dms):
+    Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
+    large = world.allocation(resources={"cpu": {"cores": 64}, "ram": {"size": 1}, "disk": {"size": 1}})
+    Path("large.json").write_text(json.dumps(world.ensemble({"one": large})))
+    assert "only the machines of this site" in dms("plan -f large.json --own-machines", 1)
+
+
+@pytest.mark.parametrize("named", ["", "-p shop"])
+def test_compose_run_takes_the_variables_that_compose_was_given(dms, named):
+    for name, text in (("compose.yaml", COMPOSE), (".env", "TAG=usual"), ("other.env", "TAG=other")):
+        Path(name).write_text(text)
+    dms("deploy")
+    dms(f"compose {named} --env-file other.env run -d web true")
+    assert "web:other" in Deployment.objects.get(name="shop-web-run").source

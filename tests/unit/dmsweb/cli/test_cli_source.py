@@ -1,0 +1,143 @@
+"""The files that `deploy` and `plan` take."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+import pytest
+
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment import plan
+from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.deployment.translate import translate_
+
+ENSEMBLE = (Path(__file__).parents[4] / "examples" / "hello.yaml").read_text(encoding="utf-8")
+COMPOSE = "services: {web: {image: nginx}}\n"
+
+
+@pytest.mark.parametrize("source", [ENSEMBLE, COMPOSE], ids=["ensemble", "compose"])
+def test_a_pipe_is_read_once(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    sent: list[str] = []
+
+    def call(session: Session, path: str, payload: dict[str, str]) -> dict[str, object]:
+        sent.append(payload["Ensemble"])
+        raise click.Abort
+
+    monkeypatch.setattr(Session, "call", call)
+    end, start = os.pipe()
+    os.write(start, source.encode())
+    os.close(start)
+    try:
+        with pytest.raises(click.Abort):
+            plan.plan.main(["-f", str(Path("/dev/fd") / str(end))], standalone_mode=False)
+    finally:
+        os.close(end)
+    assert len(sent) == 1
+    assert "allocations:" in sent[0]
+
+
+def test_a_low_port_stays_where_a_node_offers_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    file = tmp_path / "compose.yml"
+    file.write_text("services: {web: {image: nginx, ports: ['80:80']}}\n")
+    nodes = [{"public_ports": {"own_site": ports}} for ports in ("1024-65535", "80-65535")]
+    monkeypatch.setattr(Session, "pages", lambda session, path: nodes)
+    text, differs = text_of(Session(), Source((str(file),)), strict=True)
+    assert "public: 80\n" in text
+    assert differs == []
+
+
+def test_what_the_owner_allows_the_caller_is_not_different(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    file = tmp_path / "compose.yml"
+    file.write_text(
+        "services: {web: {image: nginx, network_mode: host, privileged: true, volumes: ['/srv/a:/a', '/srv/b:/b']}}"
+    )
+    rows = [
+        {"Allowance": "host_namespaces", "Path": "", "For": "everybody", "DID": ""},
+        {"Allowance": "host_paths", "Path": "/srv/a", "For": "me", "DID": "did:key:me"},
+        {"Allowance": "privileged", "Path": "", "For": "other", "DID": "did:key:other"},
+    ]
+    monkeypatch.setattr(Session, "call", lambda session, path: {"Allowances": rows})
+    monkeypatch.setattr(Session, "get", lambda session, path: {"did": "did:key:me"})
+    _, differs = text_of(Session(), Source((str(file),)), strict=False)
+    assert {one["path"] for one in differs} == {"services.web.privileged", "services.web.volumes[1]"}
+
+
+@pytest.fixture
+def folder(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """A project with an override, an `.env` file, and a folder below."""
+    for name, text in {
+        "compose.yml": "services: {web: {image: 'a:$TAG'}, tool: {image: b, profiles: [tools]}}",
+        "compose.override.yml": "services: {web: {command: serve}}",
+        "other.yml": "services: {other: {image: 'o:$TAG'}}",
+        "more.yml": "services: {other: {command: more}}",
+        "one.env": "TAG=one\nONE=1\n",
+        "two.env": "TAG=two\n",
+        ".env": "TAG=file\n",
+        "below/x": "",
+    }.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    for name in ("COMPOSE_FILE", "COMPOSE_PROFILES", "COMPOSE_ENV_FILES", "COMPOSE_PROJECT_NAME", "TAG"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("source", "environ", "said", "silent"),
+    [
+        (Source(()), {}, ["image: a:file", 'cmd: ["serve"]'], ["\n  tool:"]),
+        (Source(("compose.yml",)), {"TAG": "mine"}, ["image: a:mine"], ["serve"]),
+        (Source((), ("tools",)), {}, ["\n  tool:"], []),
+        (Source(()), {"COMPOSE_PROFILES": "x, tools"}, ["\n  tool:"], []),
+        (
+            Source(()),
+            {"COMPOSE_FILE": "other.yml:more.yml"},
+            ["image: o:file", 'cmd: ["more"]'],
+            ["\n  web:"],
+        ),
+        (
+            Source(()),
+            {"COMPOSE_FILE": "other.yml;more.yml", "COMPOSE_PATH_SEPARATOR": ";"},
+            ['cmd: ["more"]'],
+            ["\n  web:"],
+        ),
+        (Source((), (), ("one.env", "two.env")), {}, ["image: a:two"], []),
+        (Source(()), {"COMPOSE_ENV_FILES": "two.env,one.env"}, ["image: a:one"], []),
+    ],
+)
+def test_files_profiles_and_variables_are_chosen_as_by_compose(
+    folder: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    source: Source,
+    environ: dict[str, str],
+    said: list[str],
+    silent: list[str],
+) -> None:
+    for name, value in environ.items():
+        monkeypatch.setenv(name, value)
+    text, _ = text_of(Session(), source, strict=True)
+    assert [one for one in said if one not in text] == []
+    assert [one for one in silent if one in text] == []
+
+
+def test_translate_takes_the_profiles_and_variables_that_deploy_takes(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COMPOSE_PROFILES", "tools")
+    monkeypatch.setenv("COMPOSE_ENV_FILES", "two.env")
+    translate_.main(["compose.yml"], standalone_mode=False)
+    assert capfd.readouterr().out == text_of(Session(), Source(("compose.yml",)), strict=True)[0]
+
+
+def test_the_dotenv_says_which_files_count_also_from_a_folder_below(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(folder / "below")
+    assert "a:file" in text_of(Session(), Source(()), strict=True)[0]
+    (folder / "below" / ".env").write_text("COMPOSE_FILE=../other.yml\nTAG=below\n")
+    assert "o:below" in text_of(Session(), Source(()), strict=True)[0]

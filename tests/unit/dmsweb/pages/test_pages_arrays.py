@@ -1,0 +1,233 @@
+"""An array is one line among the deployments, has a page with its tasks, and comes from the form."""
+
+from __future__ import annotations
+
+import io
+import re
+import tarfile
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from bench.array import LISTS
+from bench.crowd import add, add_array
+from deployments.models import Allocation, Array, Deployment
+from deployments.pages.arrays.lines import ArrayLine
+from dmsweb.sockets.live import allowed_groups
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.array.batch import Batch
+from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields
+from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
+
+
+@pytest.fixture(autouse=True)
+def executors_and_no_probe(monkeypatch: pytest.MonkeyPatch, people: Any) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    Node.objects.update(executors={name: {"available": True} for name in ("docker", "process")})
+
+
+def batch_of(people: Any, indices: str = "0-5%2", **more: Any) -> Batch:
+    return Batch.of(people.node, people.identity("bob"), indices, **more)
+
+
+def page_of(batch: Batch) -> str:
+    return f"/deployments/arrays/{batch.key}/"
+
+
+def names(rows: Any) -> list[str]:
+    return [row.array.name if isinstance(row, ArrayLine) else row.deployment.name for row in rows]
+
+
+def test_the_list_home_and_the_search_show_an_array_once_and_none_of_its_tasks(people):
+    batch = batch_of(people)
+    batch.end(0)
+    batch.end(1, 3)
+    batch.turn()
+    bob = people.client("bob")
+    listed, home = bob.get("/deployments/"), bob.get("/")
+    assert names(listed.context["listing"].rows) == names(home.context["rows"]) == ["sweep"]
+    assert listed.context["listing"].totals == home.context["totals"] == {"Running": 1}
+    assert b"1 of 6 done, 1 failed, 2 running" in listed.content
+    assert [hit.url for one in bob.get("/search/?q=sweep").context["found"] for hit in one.hits] == [
+        page_of(batch)
+    ]
+    assert b"sweep" not in people.client("charlie").get("/deployments/").content
+
+
+@pytest.mark.parametrize("sort", ["-created", "created", "name", "-name", "status", "-owner"])
+def test_arrays_and_deployments_share_the_order_and_the_pages_of_the_list(people, sort):
+    now, bob = timezone.now(), people.identity("bob")
+    add(0, 60, node=people.node, owners=[bob], now=now)
+    for number in (3, 30, 57):
+        beside = Deployment.objects.get(name=f"crowd-{number}")
+        made = add_array(2, node=people.node, owner=bob)
+        Array.objects.filter(pk=made.pk).update(
+            name=f"{beside.name}a", created_at=beside.created_at + timedelta(seconds=1)
+        )
+    client = people.client("bob")
+    pages = [client.get("/deployments/", {"sort": sort, "page": page}).context["listing"] for page in (1, 2)]
+    shown = [name for page in pages for name in names(page.rows)]
+    assert (len(pages[0].rows), len(shown), len(set(shown))) == (50, 63, 63)
+    if "name" in sort or "created" in sort:
+        rising = shown[::-1] if sort.startswith("-") else shown
+        assert rising[rising.index("crowd-57") + 1] == "crowd-57a"
+
+
+def test_the_filters_of_the_list_hold_for_arrays(people):
+    batch_of(people, "0-1", Name="lucky").finish()
+    batch_of(people, "0-1", Name="unlucky").finish(1)
+    add_array(3, node=people.node, owner=people.identity("charlie"))
+    people.deploy("bob", status="Failed")
+
+    def found(**asked: str) -> list[str]:
+        return names(people.client("alice").get("/deployments/", asked).context["listing"].rows)
+
+    assert (found(status="Completed"), found(status="Failed")) == (["lucky"], ["of-bob", "unlucky"])
+    assert found(status="queued") == found(owner="charlie") == ["sweep"]
+    assert (found(q="lucky"), found(site="jobs"), found(status="Running")) == (["unlucky", "lucky"], [], [])
+
+
+@pytest.mark.sqlite  # another database has another planner
+def test_ten_thousand_waiting_tasks_cost_the_lists_no_query_and_their_page_reads_fifty(people):
+    bob, client = people.identity("bob"), people.client("bob")
+    add(0, 10, node=people.node, owners=[bob], now=timezone.now())
+
+    def asked(*paths: str) -> list[str]:
+        with CaptureQueriesContext(connection) as queries:
+            assert {client.get(path).status_code for path in paths} == {200}
+        return [query["sql"] for query in queries if query["sql"].startswith("SELECT")]
+
+    def plan(sql: str) -> str:
+        with connection.cursor() as cursor:
+            return "\n".join(row[3] for row in cursor.execute(f"EXPLAIN QUERY PLAN {sql}").fetchall())
+
+    small = add_array(10, node=people.node, owner=bob)
+    asked(*LISTS)
+    few, of_small = asked(*LISTS), asked(f"/deployments/arrays/{small.pk}/")
+    small.delete()
+    page = f"/deployments/arrays/{add_array(10_000, node=people.node, owner=bob).pk}/"
+    many, of_large = asked(*LISTS), asked(f"{page}?page=150")
+    assert (len(many), len(of_large)) == (len(few), len(of_small))
+    assert [sql for sql in many if "arraytask" in sql] == []
+    merged = plan(next(sql for sql in many if "UNION ALL" in sql))
+    assert "MERGE (UNION ALL)" in merged and "COVERING INDEX deployment_" in merged
+    for sql in (sql for sql in [*of_large, *asked(f"{page}?state=waiting&page=150")] if "arraytask" in sql):
+        assert not re.search("SCAN|TEMP B-TREE", plan(sql)), sql
+
+
+def test_the_page_filters_tasks_by_state_index_and_line(people):
+    batch = batch_of(people, "%2", Lines=["<b>one</b>", "two", "three 1", "four"])
+    batch.end(2, 3)
+    batch.turn()
+    bob = people.client("bob")
+
+    def found(**asked: str) -> list[int]:
+        return [row.task.index for row in bob.get(page_of(batch), asked).context["tasks"].rows]
+
+    assert (found(state="failed"), found(state="running"), found(state="waiting")) == ([2], [1, 3], [4])
+    assert (found(q="1"), found(q="FOUR"), found(q="9" * 30), found(state="done")) == ([1, 3], [4], [], [])
+    assert found(state="nonsense", page="x", q="\0") == [1, 2, 3, 4]
+    page = bob.get(page_of(batch)).content.decode()
+    assert "&lt;b&gt;one" in page and f"/deployments/{batch.task(2).deployment_id}/logs/" in page
+    assert batch.row.watched_at is not None
+
+
+def test_the_page_of_a_task_leads_to_its_array_and_offers_nothing_that_only_the_array_can(people):
+    batch = batch_of(people, "0")
+    batch.finish(0)
+    page = people.client("bob").get(f"/deployments/{batch.task(0).deployment_id}/")
+    assert page_of(batch) in page.content.decode()
+    assert not (page.context["head"].startable or b"delete-dialog" in page.content)
+
+
+def test_the_buttons_cancel_an_array_run_the_rest_again_and_delete_it(people):
+    batch, bob = batch_of(people), people.client("bob")
+    assert b"cancel it first" in bob.post(f"{page_of(batch)}delete/", follow=True).content
+    stopping = bob.post(f"{page_of(batch)}cancel/", follow=True)
+    assert stopping.context["line"].shown == "ShuttingDown" and b"Run the rest" not in stopping.content
+    for index in (0, 1):
+        batch.end(index, cause="stopped")
+    batch.turn()
+    assert b"Run the rest again" in bob.get(page_of(batch)).content
+    assert b"sweep runs 6 tasks again" in bob.post(f"{page_of(batch)}retry/", follow=True).content
+    batch.turn()
+    batch.finish()
+    assert b"sweep is deleted" in bob.post(f"{page_of(batch)}delete/", follow=True).content
+    assert bob.get(page_of(batch)).status_code == 404
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
+def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(people):
+    batch = batch_of(people, "0-2", Ensemble=world.ensemble({"main": world.allocation(results=["/out"])}))
+    batch.end(0)
+    batch.end(1, 3)
+    batch.turn()
+    row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
+    long = b"a long log\n" * 100_000
+    keep_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
+    with tarfile.open(attempt_folder(row, row.attempt) / RESULTS, "w") as left:
+        for name in ("out/empty", "../../1/results/planted"):
+            left.addfile(tarfile.TarInfo(name))
+
+    async def read(answer: Any) -> bytes:
+        return b"".join([chunk async for chunk in answer])
+
+    whole = async_to_sync(read)(people.client("bob").get(f"{page_of(batch)}results/"))
+    with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
+        files = {one.name: archive.extractfile(one).read() for one in archive}
+    assert list(files) == [
+        "0/stdout.log",
+        "0/stderr.log",
+        "0/results/out/empty",
+        "1/stdout.log",
+        "1/stderr.log",
+    ]
+    assert (files["0/stdout.log"], files["0/stderr.log"]) == (long, b"warned\n")
+
+
+def test_only_those_who_see_an_array_hear_of_its_changes(people):
+    group = f"array.{batch_of(people).key}"
+    heard = {name: allowed_groups(people.identity(name), [group]) for name in ("alice", "bob", "charlie")}
+    assert heard == {"alice": [group], "bob": [group], "charlie": []}
+
+
+def test_the_form_tells_what_an_array_would_run_and_submits_it(people):
+    bob = people.client("bob")
+    form = fields(name="mine", type="task") | {
+        "array-indices": "%2",
+        "array-lines": "\r\na b\r\nc",
+        "array-retries": "1",
+    }
+    assert bob.post(SUMMARY, form).context["many_told"].startswith("2 tasks, 2 at once; a failed one")
+    answer = bob.post(NEW, form)
+    made = Array.objects.get()
+    assert (answer["Location"], made.name, made.at_once, made.retries) == (
+        f"/deployments/arrays/{made.pk}/",
+        "mine",
+        2,
+        1,
+    )
+    assert dict(made.tasks.values_list("index", "line")) == {2: "a b", 3: "c"}
+
+
+@pytest.mark.parametrize(
+    ("wrong", "told"),
+    [
+        ({"array-indices": "9-1"}, "has no index"),
+        ({"array-retries": "-1"}, "no number of retries"),
+        ({"field-type": "service"}, "an array needs tasks"),
+    ],
+)
+def test_the_form_says_what_is_wrong_with_an_array_and_keeps_its_fields(people, wrong, told):
+    bob, form = people.client("bob"), fields(type="task") | {"array-indices": "0-3"} | wrong
+    assert told in bob.post(SUMMARY, form).context["many_fault"].detail
+    answer = bob.post(NEW, form)
+    assert answer.status_code == 422 and f'value="{form["array-indices"]}"' in answer.content.decode()
+    assert not (Array.objects.exists() or Deployment.objects.exists())

@@ -1,0 +1,165 @@
+"""Who was ended stays out, whatever others gave it, until it is invited again; `cap check` says the same."""
+
+from __future__ import annotations
+
+import time
+from importlib import import_module
+from typing import Any
+
+import pytest
+from django.apps import apps
+
+from capabilities import services
+from capabilities.anchor import contexts
+from capabilities.anchor.rules.context import CapabilityContext
+from capabilities.models import Anchor
+from capabilities.rules.refusal import Refusal
+from capabilities.token.rules.tokens import Token, issue
+from node.actors import invocation
+from node.actors.rules.handle import Handle
+from node.models import Peer
+from node.peers.selectors.peers import rows_of
+from node.peers.selectors.sightings import look
+from tests.unit.node.doorway import House, Sender, content
+from tests.unit.node.other_site import Other, reachable
+from tests.unit.node.peers.test_joining import accepting, here, invited, invoke
+
+__all__ = ["here"]
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/node/peers/end"
+HOUR_NS = 3600 * 10**9
+
+
+def given(by: Other, to: Other, chain: Token | None = None) -> Token:
+    """Return what a site lets another do in its network."""
+    return issue(
+        by.key,
+        action="delegate",
+        subject=to.did,
+        capabilities=("/public", "/broadcast", "/test"),
+        topics=("/test",),
+        expires_ns=chain.expires_ns if chain else time.time_ns() + HOUR_NS,
+        chain=chain,
+    )
+
+
+def says(
+    here: House, site: Other, token: Token, path: str = WHO, payload: Any = None, topic: str = ""
+) -> Any:
+    """Return what the door answers a site that brings along what rests on `token`."""
+    to, mine = here.handle, CapabilityContext(site.did, provide=(token,))
+    ends = time.time_ns() + 60 * 10**9
+    if topic:
+        tokens = mine.provide_broadcast(
+            site.key, own_id=site.did, topic=topic, expires_ns=ends, capabilities=[path]
+        )
+    else:
+        tokens = mine.provide(
+            site.key, target_did=to.did, own_id=site.did, target_id=to.did, expires_ns=ends, invoke=[path]
+        )
+    sender = Handle.of_key(site.key.public)
+    more = {"topic": topic} if topic else {}
+    message = Sender(site.key).message(
+        None if topic else to, path, payload, sender=sender, capabilities=tokens, **more
+    )
+    return content(invocation.receive(message.to_json()))
+
+
+def greets(here: House, site: Other, token: Token) -> Any:
+    return says(here, site, token, HELLO, {"Time": time.time_ns(), "Record": site.record().document()})
+
+
+def allowed(here: House, who: Other, path: str = WHO) -> bool:
+    return bool(invoke(here.root, CHECK, Who=who.did, Can=path)["Allowed"])
+
+
+@pytest.fixture
+def common(here: House) -> Other:
+    """A site that this one has joined, and that lets others into its network."""
+    made = Other(name="common")
+    accepting(here, invited(here, Can=["/test"]), made)
+    return made
+
+
+def test_what_a_third_site_gave_does_not_let_an_ended_one_in(here: House, common: Other) -> None:
+    gone = Other(name="gone")
+    early = invited(here)
+    accepting(here, invited(here, Can=["/test"]), gone)
+    token = given(common, gone)
+    assert says(here, gone, token) == {"Text": gone.did}
+    assert allowed(here, gone)
+
+    invoke(here.root, END, DID=gone.did)
+    for answer in (
+        says(here, gone, token),
+        greets(here, gone, token),
+        says(here, gone, token, "/broadcast/heard", {"Text": "x"}, topic="/test/topic"),
+    ):
+        assert answer["type"].endswith(":peer_ended")
+        assert gone.did in answer["detail"]
+    assert not Peer.objects.filter(did=gone.did).exists()
+    no = invoke(here.root, CHECK, Who=gone.did, Can=WHO)
+    assert (no["Allowed"], no["Known"], no["Missing"]) == (False, True, "a new invitation")
+
+    # Nor whom it has let in itself, nor by making it known here, nor by a link that was made for somebody else before.
+    friend = Other(name="friend")
+    refused = says(here, friend, given(gone, friend, chain=token))
+    assert "which this site has ended" in refused["detail"]
+    with reachable(gone):
+        reached = invoke(here.root, "/dms/node/peers/connect", Address=gone.did)
+        assert (reached["Status"], gone.seen) == ("FAILED", [])
+        assert "has ended its agreement" in reached["Error"]
+    assert "after it had made this invitation" in accepting(here, early, gone)["detail"]
+
+    accepting(here, invited(here), gone)
+    assert says(here, gone, token) == {"Text": gone.did}
+    assert Peer.objects.get(did=gone.did).via == "invited"
+
+
+def test_an_ended_root_is_none_any_more_and_comes_back_as_none(here: House) -> None:
+    gone = Other()
+    services.root_add(gone.did)
+    accepting(here, invited(here), gone)
+    assert allowed(here, gone)
+    invoke(here.root, END, DID=gone.did)
+    assert not allowed(here, gone)
+    for give in (
+        lambda: contexts.anchors_add("dms", roots=[gone.did]),
+        lambda: invoke(here.root, "/dms/cap/grant", Subject=gone.did, Capabilities=["/test"]),
+    ):
+        with pytest.raises(Refusal, match="until it is invited again"):
+            give()
+    accepting(here, invited(here), gone)
+    assert not allowed(here, gone)
+
+
+def test_check_knows_what_a_site_came_with(here: House, common: Other) -> None:
+    met = Other(name="met")
+    assert not allowed(here, met)
+    token = given(common, met)
+    assert greets(here, met, token)["DID"]["uri"] == here.node.identity.did
+    assert says(here, met, token) == {"Text": met.did}
+    assert allowed(here, met)
+    assert not allowed(here, met, "/dms/node")
+    peer = Peer.objects.get(did=met.did)
+    (row,) = rows_of(here.root, [peer], look())
+    assert "/test" in dict(row["they"])
+    invoke(here.root, END, DID=common.did)
+    assert says(here, met, token)["type"].endswith(":not_authorized")
+    assert not allowed(here, met)
+
+
+def test_sites_that_were_ended_before_an_update_are_ended_after_it(here: House, common: Other) -> None:
+    gone, back = Other(name="gone"), Other(name="back")
+    for site in (gone, back):
+        accepting(here, invited(here), site)
+        invoke(here.root, END, DID=site.did)
+    # As an earlier release left it: one came back by what the common site gave, one was invited.
+    Anchor.objects.filter(kind="ended").delete()
+    greets(here, gone, given(common, gone))
+    accepting(here, invited(here), back)
+    assert Peer.objects.count() == 3
+    import_module("node.migrations.0013_ended_sites").take_over(apps, None)
+    assert set(Peer.objects.values_list("did", flat=True)) == {common.did, back.did}
+    assert greets(here, gone, given(common, gone))["type"].endswith(":peer_ended")
+    assert "DID" in greets(here, back, given(common, back))

@@ -1,0 +1,68 @@
+"""Real receivers, and the worker's part of sending."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db.models import F
+from django.utils import timezone
+
+from dmsweb.accounts.mail import OWN
+from dmsweb.accounts.models import User
+from node.actors.invocation import invoke
+from node.models import Delivery
+from node.notice.deliveries import channels_due, deliver_next, notices_route
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify
+from tests.support.receivers import HOST, Mails, Webhooks
+from tests.unit.dmsweb.conftest import People, people  # noqa: F401
+from workers.notice.sending import send
+from workers.storage.files.web import ALLOWED_VARIABLE
+
+
+def ask(people: People, name: str, path: str, **members: Any) -> dict[str, Any]:
+    """Invoke a behavior as a person; a path without the first slash is one of notices."""
+    whole = path if path.startswith("/") else f"/dms/notice/{path}"
+    return invoke(identity=people.identity(name), path=whole, payload=members, source="rest").wire()
+
+
+def tell(people: People, name: str = "bob", key: str = "web", kind: Kind = Kind.FAILED) -> None:
+    """Raise a notice."""
+    notify(people.identity(name), kind, key=key, title=f"{key} has failed", text="Größe: 2", path="/queue/")
+
+
+def work(later_s: float = 0) -> None:
+    """Do all that a worker would do, that much later."""
+    passed = timedelta(seconds=later_s)
+    Delivery.objects.update(due_at=F("due_at") - passed, asked_at=F("asked_at") - passed)
+    notices_route()
+    for key in channels_due(timezone.now()):
+        while deliver_next(key, send):
+            pass
+
+
+@pytest.fixture
+def hooks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Webhooks]:
+    monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
+    with Webhooks() as receiver:
+        yield receiver
+
+
+@pytest.fixture
+def secret(people: People, hooks: Webhooks) -> str:
+    """The signing secret of bob's channel `ci`."""
+    return ask(people, "bob", "channel/add", Name="ci", SecretURL=f"{hooks.url};v=1?key=hidden-token")[
+        "Secret"
+    ]
+
+
+@pytest.fixture
+def mails(people: People, settings: Any) -> Iterator[Mails]:
+    settings.EMAIL_BACKEND = OWN
+    User.objects.filter(username="bob").update(email="bob@example.org")
+    with Mails() as receiver:
+        ask(people, "alice", "/dms/site/settings/set", address="https://lab.example", **receiver.settings)
+        yield receiver

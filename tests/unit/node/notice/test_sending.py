@@ -1,0 +1,292 @@
+"""Notices reach real receivers at least once, and only those who may have them."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+import time
+from datetime import timedelta
+
+import pytest
+from django.core import serializers
+from django.utils import timezone
+from standardwebhooks.webhooks import WebhookVerificationError
+
+from capabilities.models import AuditEntry
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.services import user_switch
+from dmsweb.home import Home
+from dmsweb.setup.certificate import certificate_ensure
+from node.models import Channel, Delivery, Notice
+from node.notice.deliveries import deliver_next, notices_route
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify_operators
+from node.workers.stopping import Interrupted
+from tests.support.receivers import HOST, Webhooks
+from tests.unit.node.notice.conftest import ask, tell, work
+from workers.notice.sending import send
+from workers.storage.files.web import ALLOWED_VARIABLE
+
+HOUR_S = 3600
+
+
+def log(people, name="bob") -> list[tuple[str, int, str]]:
+    return [
+        (one["State"], one["Tries"], one["Answer"])
+        for one in ask(people, name, "delivery/list")["Deliveries"]
+    ]
+
+
+def test_the_library_of_the_specification_verifies_a_webhook(people, hooks, secret):
+    tell(people)
+    tell(people, "charlie")
+    work()
+    work(HOUR_S)
+    (got,) = hooks.got
+    document = got.verified(secret)
+    assert (document["type"], document["data"]["title"], document["data"]["text"]) == (
+        "failed",
+        "web has failed",
+        "Größe: 2",
+    )
+    assert got.id == document["data"]["id"] and got.path == "/hook;v=1?key=hidden-token"
+    assert log(people) == [("delivered", 1, "status 204")]
+
+
+def test_a_receiver_that_was_down_gets_everything_later_with_the_same_id(people, hooks, secret):
+    hooks.status = 503
+    tell(people)
+    work()
+    work(1)
+    assert log(people) == [("waiting", 1, "status 503")]
+    hooks.down()
+    work(5)
+    assert log(people)[0][:2] == ("waiting", 2) and "Connection refused" in log(people)[0][2]
+    hooks.status = 200
+    hooks.up()
+    tell(people, key="db")
+    work()  # the new one shows that the receiver is back, so the old one does not wait for its pause
+    first, other, again = hooks.got
+    assert first.id == again.id != other.id and first.body == again.body and again.verified(secret)
+    assert [state for state, *_ in log(people)] == ["delivered", "delivered"]
+
+
+def test_a_worker_that_dies_after_sending_causes_a_repeat_with_the_same_id(people, hooks, secret):
+    def dying(*given):
+        send(*given)
+        raise Interrupted
+
+    tell(people)
+    notices_route()
+    with pytest.raises(Interrupted):
+        deliver_next(Channel.objects.get().pk, dying)
+    work()
+    assert len(hooks.got) == 1
+    work(NUMBERS.notice_timeout_s + NUMBERS.notice_retry_s)
+    assert [one.id for one in hooks.got] == [str(Notice.objects.get().uid)] * 2
+
+
+def test_the_site_gives_up_after_three_days_until_the_person_asks_again(people, hooks, secret):
+    hooks.status = 500
+    tell(people)
+    work()
+    work(NUMBERS.notice_patience_s)
+    work(HOUR_S)
+    assert log(people) == [("failed", 2, "status 500")]
+    hooks.status = 200
+    with pytest.raises(Refusal, match="you have no delivery"):
+        ask(people, "alice", "delivery/again", ID=Delivery.objects.get().pk)
+    ask(people, "bob", "delivery/again", ID=Delivery.objects.get().pk)
+    work()
+    assert log(people) == [("delivered", 3, "status 200")] and len({one.id for one in hooks.got}) == 1
+
+
+def test_a_receiver_can_ask_for_a_pause_or_for_no_more(people, hooks, secret):
+    hooks.status, hooks.headers = 429, {"Retry-After": "600"}
+    tell(people)
+    work()
+    work(590)
+    assert len(hooks.got) == 1
+    hooks.status = 410
+    work(10)
+    tell(people, key="db")
+    work(HOUR_S)
+    assert len(hooks.got) == 2 and not Channel.objects.get().on
+
+
+def test_a_redirection_is_not_followed(people, hooks, secret):
+    hooks.status, hooks.headers = 307, {"Location": f"{hooks.url}/other"}
+    tell(people)
+    work()
+    assert len(hooks.got) == 1 and "follows no redirection" in log(people)[0][2]
+
+
+def test_a_private_address_gets_nothing_unless_the_operator_allows_it(people, hooks, secret, monkeypatch):
+    monkeypatch.delenv(ALLOWED_VARIABLE)
+    ask(people, "bob", "channel/test", Name="ci")
+    work()
+    ((state, _, answer),) = log(people)
+    assert hooks.got == [] and state == "failed" and "not public" in answer and ALLOWED_VARIABLE in answer
+
+
+def test_an_answer_that_never_ends_is_cut(people, hooks, secret, monkeypatch):
+    monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 0.4)
+    hooks.slow = True
+    tell(people)
+    begun = time.monotonic()
+    work()
+    assert time.monotonic() - begun < 10 and log(people) == [("waiting", 1, "no valid answer within 0.4 s")]
+
+
+def test_https_needs_a_trusted_certificate_and_has_the_same_time_limit(people, tmp_path, monkeypatch):
+    certificate_ensure(Home(tmp_path))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "tls/certificate.pem", tmp_path / "tls/key.pem")
+    monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
+    with Webhooks(tls) as hooks:
+        ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url)
+        tell(people)
+        work()
+        assert hooks.got == [] and "certificate verify failed" in log(people)[0][2]
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "tls/certificate.pem"))
+        work(HOUR_S)
+        assert log(people) == [("delivered", 2, "status 204")]
+        monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 1.0)
+        hooks.slow = True
+        tell(people, key="db")
+        work()
+        assert log(people)[0] == ("waiting", 1, "no valid answer within 1 s")
+
+
+def test_a_login_in_the_address_becomes_a_header(people, hooks):
+    added = ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url.replace("//", "//me:p%40ss@"))
+    tell(people)
+    work()
+    assert hooks.got[0].headers["authorization"] == "Basic bWU6cEBzcw=="
+    assert added["Shown"] == f"http://127.0.0.1:{hooks.port}"
+
+
+def test_a_former_secret_signs_for_a_day(people, hooks, secret):
+    new = ask(people, "bob", "channel/renew", Name="ci")["Secret"]
+    tell(people)
+    work()
+    Channel.objects.update(renewed_at=timezone.now() - timedelta(days=1))
+    tell(people, key="db")
+    work()
+    during, after = hooks.got
+    assert during.verified(secret) and during.verified(new) and after.verified(new)
+    with pytest.raises(WebhookVerificationError):
+        after.verified(secret)
+
+
+def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, secret, caplog):
+    caplog.set_level(logging.DEBUG)
+    with pytest.raises(Refusal) as refused:
+        ask(people, "bob", "channel/add", Name="chat", SecretURL="slack://hidden-token")
+    tell(people)
+    work()
+    rows = [*Channel.objects.all(), *Delivery.objects.all(), *AuditEntry.objects.all()]
+    admin = people.client("alice").get(f"/admin/node/channel/{rows[0].pk}/change/")
+    seen = [
+        serializers.serialize("json", rows),
+        bytes(rows[0].sealed),
+        refused.value.told,
+        refused.value.reasons,
+    ]
+    seen += [
+        ask(people, "bob", "channel/list"),
+        people.client("bob").get("/notices/channels/").text,
+        admin.text,
+    ]
+    text = repr([*seen, caplog.text])
+    assert admin.status_code == 200 and "hidden-token" not in text and secret not in text
+
+
+def test_a_closed_account_gets_nothing_more(people, hooks, secret):
+    tell(people)
+    notices_route()
+    user_switch(people.bob, False)
+    tell(people, key="db")
+    work()
+    assert hooks.got == [] and [one.state for one in Delivery.objects.all()] == ["failed"]
+
+
+def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, secret):
+    role_assign(people.bob, "operator")
+    notify_operators(Kind.NODE_LOST, key="n", title="lost")
+    notices_route()
+    assert ask(people, "bob", "list")["Unread"] == 1
+    role_assign(people.bob, "deployer")
+    work()
+    assert hooks.got == [] and log(people) == [] and ask(people, "bob", "list")["Total"] == 0
+
+
+def test_a_channel_takes_only_its_kinds_and_nothing_while_it_is_off(people, hooks, secret):
+    ask(people, "bob", "channel/set", Name="ci", Kinds=["ended"])
+    tell(people, key="a")
+    tell(people, key="b", kind=Kind.ENDED)
+    work()
+    ask(people, "bob", "channel/set", Name="ci", On=False)
+    tell(people, key="c", kind=Kind.ENDED)
+    work()
+    assert [one.document["data"]["title"] for one in hooks.got] == ["b has failed"]
+
+
+def test_mail_is_repeated_with_the_same_id_and_leads_to_the_page(people, mails):
+    mails.reply = "451 later"
+    tell(people)
+    tell(people, key="quiet", kind=Kind.SHARED)
+    tell(people, "charlie")  # has no address
+    work()
+    assert "answered 451" in log(people)[0][2]
+    mails.down()
+    work(HOUR_S)
+    mails.reply = "250 OK"
+    mails.up()
+    work(HOUR_S)
+    first, again = mails.got
+    assert first["Message-ID"] == again["Message-ID"] == f"<{Delivery.objects.get().uid}@lab.example>"
+    assert again["To"] == "bob@example.org" and again["Subject"].endswith("] web has failed")
+    assert again.get_content().split()[:3] == ["Größe:", "2", "https://lab.example/queue/"]
+
+
+def test_the_test_of_mail_says_what_is_missing(people, mails):
+    with pytest.raises(Refusal, match="your account has no e-mail address"):
+        ask(people, "charlie", "channel/test", Name="mail")
+    ask(people, "alice", "/dms/site/settings/set", mail_host="")
+    with pytest.raises(Refusal, match="this site has no mail server"):
+        ask(people, "bob", "channel/test", Name="mail")
+
+
+def test_a_member_uses_apprise_only_while_its_scheme_is_allowed(people, hooks):
+    address = hooks.url.replace("http", "json")
+    with pytest.raises(Refusal, match="does not allow json://"):
+        ask(people, "bob", "channel/add", Name="chat", SecretURL=address)
+    ask(people, "alice", "/dms/site/settings/set", apprise_schemes="JSON:// ntfy")
+    ask(people, "bob", "channel/add", Name="chat", SecretURL=address)
+    tell(people)
+    work()
+    ask(people, "alice", "/dms/site/settings/set", apprise_schemes="")
+    tell(people, key="db")
+    work()
+    (got,) = hooks.got
+    assert got.document["title"].endswith("web has failed") and got.document["type"] == "failure"
+    assert [state for state, *_ in log(people)] == ["failed", "delivered"]
+
+
+def test_a_test_says_that_apprise_does_not_know_an_address(people):
+    ask(people, "alice", "channel/add", Name="chat", SecretURL="nosuchservice://x")
+    ask(people, "alice", "channel/test", Name="chat")
+    work()
+    assert "does not understand the address" in log(people, "alice")[0][2]
+
+
+def test_tests_and_channels_are_limited(people, hooks, secret):
+    with pytest.raises(Refusal, match="many by hand"):
+        for _ in range(NUMBERS.notice_tests_burst + 5):
+            ask(people, "bob", "channel/test", Name="ci")
+    with pytest.raises(Refusal, match="may add 10 channels"):
+        for number in range(NUMBERS.notice_channels_max):
+            ask(people, "bob", "channel/add", Name=f"c{number}", SecretURL=hooks.url)

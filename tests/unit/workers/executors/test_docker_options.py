@@ -1,0 +1,224 @@
+"""The options of containers, from the ensemble's text to the engine's document."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from deployments.lifecycle.rights.rules import DROPPED
+from deployments.placement.bids.rules.request import Requested
+from deployments.rules.confinement import violations
+from deployments.spec.ensemble import parse
+from deployments.spec.translate import translate
+from node.allowance.rules import ALLOWANCES
+from tests.unit.workers.executors.test_docker_spec import AROUND, request
+from workers.executors.docker.rules import container, state
+from workers.executors.docker.rules.healthcheck import image_check
+from workers.executors.docker.starting.resuming import fingerprint
+
+TEXT = """
+version: "V1"
+allocations:
+  web:
+    type: service
+    executor: docker
+    resources: {{cpu: {{cores: 1}}, ram: {{size: 1GiB}}, disk: {{size: 1GiB}}}}
+    execution: {{type: docker, image: app, {option}}}
+nodes: {{n: {{allocations: [web]}}}}
+"""
+
+
+def made(option: str, **changes: Any) -> dict[str, Any]:
+    """Return the engine's document of a container with this option, with its HostConfig on the same level."""
+    result = parse(TEXT.format(option=option))
+    assert result.ensemble is not None, result.errors
+    assert not result.warnings
+    params = result.ensemble.allocations["web"].workload.document()
+    document = container.container(request(params=params, **changes), AROUND)
+    return document | document["HostConfig"]
+
+
+@pytest.mark.parametrize(
+    ("option", "member", "wanted"),
+    [
+        ("group_add: [998, video]", "GroupAdd", ["998", "video"]),
+        ("dns: 9.9.9.9", "Dns", ["9.9.9.9"]),
+        ("dns_search: [example.org]", "DnsSearch", ["internal", "example.org"]),
+        ('dns_opt: ["ndots:1"]', "DnsOptions", ["ndots:1"]),
+        ("domainname: example.org", "Domainname", "example.org"),
+        ('mac_address: "02:42:ac:11:00:03"', "MacAddress", "02:42:ac:11:00:03"),
+        ("stdin_open: true", "OpenStdin", True),
+        ("pids_limit: 10", "PidsLimit", 10),
+        ("pids_limit: 100000", "PidsLimit", AROUND.pids_max),
+        ("pids_limit: -1", "PidsLimit", AROUND.pids_max),
+        ("oom_score_adj: 500", "OomScoreAdj", 500),
+        ("cap_drop: [ALL], cap_add: [CHOWN]", "CapAdd", ["CHOWN"]),
+        ("cap_drop: [ALL]", "CapDrop", [*DROPPED, "ALL"]),
+        ('security_opt: ["no-new-privileges:true"]', "SecurityOpt", ["no-new-privileges"]),
+    ],
+)
+def test_harmless_options_need_no_allowance(option: str, member: str, wanted: Any) -> None:
+    document = made(option)
+    assert document[member] == wanted
+
+
+@pytest.mark.parametrize(
+    ("option", "allowance", "member", "wanted"),
+    [
+        (
+            'devices: ["/dev/dri", "/dev/ttyUSB0:/dev/zigbee:rw", "/dev/snd:r"]',
+            "devices",
+            "Devices",
+            [
+                {"PathOnHost": "/dev/dri", "PathInContainer": "/dev/dri", "CgroupPermissions": "rwm"},
+                {"PathOnHost": "/dev/ttyUSB0", "PathInContainer": "/dev/zigbee", "CgroupPermissions": "rw"},
+                {"PathOnHost": "/dev/snd", "PathInContainer": "/dev/snd", "CgroupPermissions": "r"},
+            ],
+        ),
+        (
+            'devices: ["vendor.com/card=0"]',
+            "devices",
+            "DeviceRequests",
+            [{"Driver": "cdi", "DeviceIDs": ["vendor.com/card=0"]}],
+        ),
+        ('device_cgroup_rules: ["c 188:* rmw"]', "devices", "DeviceCgroupRules", ["c 188:* rmw"]),
+        ("sysctls: {net.ipv4.ip_forward: 1}", "security_options", "Sysctls", {"net.ipv4.ip_forward": "1"}),
+        ('sysctls: ["net.core.somaxconn=9"]', "security_options", "Sysctls", {"net.core.somaxconn": "9"}),
+        ("oom_score_adj: -5", "security_options", "OomScoreAdj", -5),
+        (
+            'security_opt: ["apparmor:unconfined"]',
+            "security_options",
+            "SecurityOpt",
+            ["no-new-privileges", "apparmor:unconfined"],
+        ),
+        (
+            'security_opt: ["no-new-privileges:false"]',
+            "security_options",
+            "SecurityOpt",
+            ["no-new-privileges:false"],
+        ),
+        ("cap_add: [net_admin]", "kernel_capabilities", "CapAdd", ["NET_ADMIN"]),
+        ("cap_add: [ALL]", "kernel_capabilities", "CapDrop", []),
+        ("userns_mode: host", "host_namespaces", "UsernsMode", "host"),
+        ("uts: host", "host_namespaces", "UTSMode", "host"),
+        ("cgroup: host", "host_namespaces", "CgroupnsMode", "host"),
+    ],
+)
+def test_options_that_reach_the_machine_need_their_allowance(
+    option: str, allowance: str, member: str, wanted: Any
+) -> None:
+    result = parse(TEXT.format(option=option))
+    assert result.ensemble is not None
+    params = result.ensemble.allocations["web"].workload.document()
+    refused = {reason.check for reason in violations(params, (), set(ALLOWANCES) - {allowance}, path="a")}
+    assert refused == {f"confinement.{allowance}"}
+    assert made(option, allowances=frozenset({allowance}))[member] == wanted
+    # Even without that check nothing of it reaches the engine.
+    assert made(option).get(member) != wanted
+
+
+@pytest.mark.parametrize(
+    ("option", "dropped", "security"),
+    [
+        ("init: true", [], []),
+        ("cap_drop: [NET_RAW]", ["NET_RAW"], []),
+        ('security_opt: ["no-new-privileges:true"]', [], ["no-new-privileges"]),
+        ('security_opt: ["apparmor:unconfined"]', [], []),
+    ],
+)
+def test_with_default_rights_a_container_goes_without_only_what_it_names(
+    option: str, dropped: list[str], security: list[str]
+) -> None:
+    document = made(option, default_rights=True)
+    assert (document["CapDrop"], document["SecurityOpt"]) == (dropped, security)
+
+
+def test_a_kept_container_serves_no_attempt_with_other_rights() -> None:
+    assert fingerprint(request(default_rights=True)) != fingerprint(request())
+
+
+def test_one_device_can_be_allowed_alone() -> None:
+    params = {"image": "app", "devices": ["/dev/dri:/dev/dri", "/dev/sda"]}
+    allowed = {"devices /dev/dri"}
+    (refused,) = violations(params, (), allowed, path="a")
+    assert (refused.path, refused.needed) == (
+        "a.execution.params.devices[1]",
+        "the node's allowance devices /dev/sda",
+    )
+    assert "./dms allow devices /dev/sda --for NAME" in refused.hint
+    config = container.container(request(params=params, allowances=frozenset(allowed)), AROUND)["HostConfig"]
+    assert [device["PathOnHost"] for device in config["Devices"]] == ["/dev/dri"]
+
+
+def test_a_link_is_a_name_that_only_this_container_knows() -> None:
+    network = made('links: ["db:mysql"]')["NetworkingConfig"]["EndpointsConfig"][AROUND.network]
+    assert network["Links"] == ["db:mysql", "db:mysql.internal"]
+
+
+def test_labels_never_hide_a_container_from_its_site() -> None:
+    labels = made("labels: {traefik.enable: true, empty: }")["Labels"]
+    assert (labels["traefik.enable"], labels["empty"]) == ("true", "")
+    assert made('labels: ["a=b=c"]')["Labels"]["a"] == "b=c"
+    assert "traefik.enable" not in made("labels: {traefik.enable: true}", of_other_site=True)["Labels"]
+    direct = {"image": "app", "labels": {"dms.node": "another"}}
+    assert container.labels(request(params=direct))["dms.node"] == "did:key:n"
+
+
+@pytest.mark.parametrize(
+    ("option", "word"),
+    [
+        ("labels: {dms.node: x}", "cannot be set"),
+        ("sysctls: {vm.max_map_count: 262144}", "whole machine"),
+        ("sysctls: {net.ipv4.ip_forward: }", "no valid setting"),
+        ("devices: [ttyUSB0]", "not valid"),
+        ("platform: windows/amd64", "not valid"),
+        ("dns: [resolver]", "not valid"),
+        ("mac_address: x", "not valid"),
+        ("oom_score_adj: 2000", "-1000 to 1000"),
+    ],
+)
+def test_a_wrong_option_is_named(option: str, word: str) -> None:
+    result = parse(TEXT.format(option=option))
+    assert result.ensemble is None
+    assert [word in error.message for error in result.errors] == [True]
+
+
+@pytest.mark.parametrize(
+    ("config", "expected"),
+    [
+        ({}, None),
+        ({"Healthcheck": {}}, None),
+        ({"Healthcheck": {"Test": ["NONE"]}}, None),
+        ({"Healthcheck": {"Test": ["CMD"]}}, None),
+        (
+            {"Healthcheck": {"Test": ["CMD", "curl", "-f", "localhost"], "Retries": 5}},
+            {"exec": ["curl", "-f", "localhost"], "timeout": 30_000_000_000, "retries": 5},
+        ),
+        (
+            {"Healthcheck": {"Test": ["CMD-SHELL", "a || exit 1"], "Timeout": 1, "StartInterval": 2}},
+            {"exec": ["/bin/sh", "-c", "a || exit 1"], "timeout": 1, "start_interval": 2},
+        ),
+        (
+            {
+                "Healthcheck": {"Test": ["CMD-SHELL", "a"], "Timeout": 1, "Interval": 2, "StartPeriod": 3},
+                "Shell": ["/bin/bash", "-ec"],
+            },
+            {"exec": ["/bin/bash", "-ec", "a"], "timeout": 1, "interval": 2, "start_period": 3},
+        ),
+    ],
+)
+def test_the_check_of_an_image(config: dict[str, Any], expected: dict[str, Any] | None) -> None:
+    found = image_check(config)
+    assert found == (expected and {"type": "command", "on_unhealthy": "keep"} | expected)
+    document = container.container(request(), AROUND, check=found)
+    assert document["Healthcheck"] == {"Test": ["NONE"]}
+    marks = {"State": {"Status": "running"}, "Config": {"Labels": document["Labels"]}}
+    assert state.execution(marks).image_check == found
+
+
+def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
+    ensemble = translate("services: {web: {image: app, cpuset: '0-1'}}").ensemble
+    asked = request(workload=ensemble.allocations["web"].workload)
+    assert container.container(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
+    assert "cpuset" in Requested.of(ensemble).later_features

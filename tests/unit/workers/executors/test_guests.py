@@ -1,0 +1,86 @@
+"""How a guest is started and asked: the options that its safety rests on, and an agent that answers anything."""
+
+from __future__ import annotations
+
+import json
+import platform
+from pathlib import Path
+
+import pytest
+
+from tests.unit.workers.executors.test_docker_spec import request
+from workers.executors.base import ExecutorError
+from workers.executors.vm.agent import Agent, AgentCommand
+from workers.executors.vm.firmware import Uefi, found_in
+from workers.executors.vm.guest import qemu
+from workers.probes.kvm import group_of_kvm
+
+MIB = 1 << 20
+
+
+def test_the_options_of_the_emulator() -> None:
+    params = {"image": "/files/image", "disks": [{"size": MIB}], "kernel_image": "/files/kernel"}
+    asked = request(params=params, ram_bytes=512 * MIB, disk_bytes=256 * MIB, cpu_centicores=150)
+    line = qemu(asked, kvm=False, seeded=True)
+    options = dict(zip(line, line[1:], strict=False))
+    assert (options["-smp"], options["-m"]) == ("2", "352")
+    # Linux 6.18 panics with five levels of page tables. Translated code has to fit beside the guest's memory.
+    assert options["-cpu"] == "max,la57=off"
+    assert "tb-size=64" in options["-accel"]
+    assert options["-sandbox"].startswith("on,") and options["-sandbox"].count("=deny") == 4
+    # Where the format is left open, a guest can write another one onto its disk, which names a file of the machine.
+    drives = [word for before, word in zip(line, line[1:], strict=False) if before == "-drive"]
+    assert len(drives) == 3 and all("format=" in drive for drive in drives)
+    accelerators = [word for word in qemu(asked, kvm=True, seeded=False) if word.startswith(("kvm", "tcg"))]
+    assert accelerators[0] == "kvm"
+
+
+def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: Path) -> None:
+    assert found_in([tmp_path, tmp_path / "none"]) is None
+    (tmp_path / "10-damaged.json").write_text("[")
+    for name, features in (
+        ("20-secure", ["secure-boot"]),
+        ("30-gone", []),
+        ("40-plain", []),
+        ("50-later", []),
+    ):
+        file = {"filename": str(tmp_path / name), "format": "raw"}
+        document = {
+            "interface-types": ["uefi"],
+            "mapping": {"executable": file, "nvram-template": file},
+            "targets": [{"architecture": platform.machine(), "machines": ["pc-q35-*"]}],
+            "features": features,
+        }
+        (tmp_path / f"{name}.json").write_text(json.dumps(document))
+        (tmp_path / name).touch()
+    (tmp_path / "30-gone").unlink()
+    assert found_in([tmp_path]) == Uefi(tmp_path / "40-plain", tmp_path / "40-plain", "raw")
+
+
+@pytest.mark.parametrize(
+    "said",
+    [b"", b"\xff\x00", b"[]", b'{"return": 7}', b'{"return": {"pid": "x"}}', b'{"error": 1}', b"[" * 100_000],
+)
+def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Path, said: bytes) -> None:
+    with pytest.raises(ExecutorError, match="guest agent"):
+        AgentCommand(Agent(lambda words: said, "vm", tmp_path), ("ls",))
+
+
+@pytest.mark.parametrize(
+    "state", [None, [], {}, {"exited": True, "exitcode": []}, {"exited": True, "out-data": "é"}]
+)
+def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: object) -> None:
+    answers = iter([{"pid": 7}, state])
+    agent = Agent(lambda words: json.dumps({"return": next(answers)}).encode(), "vm", tmp_path)
+    command = AgentCommand(agent, ("ls",))
+    with pytest.raises(ExecutorError, match="not understood"):
+        command.read()
+
+
+def test_kvm_is_used_only_where_nobody_may_open_it_and_it_runs(tmp_path: Path) -> None:
+    device = tmp_path / "kvm"
+    assert group_of_kvm(device) is None
+    device.touch()
+    for mode in (0o600, 0o666):  # of root alone; and open to all, but not KVM
+        device.chmod(mode)
+        assert group_of_kvm(device) is None
