@@ -66,7 +66,6 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     standby.dismiss,
     placing.place,
     standby.place,  # When all else has its place.
-    updating.conclude,
 )
 # A provider places nothing, and gets the wishes for its instances from the orchestrator.
 AT_PROVIDER: Final[tuple[Rule, ...]] = (
@@ -105,6 +104,10 @@ def reconcile(facts: Facts, now: datetime) -> Plan:
     for rule in AT_ORCHESTRATOR if facts.job is None else AT_PROVIDER:
         if draft.desired is Desired.RUN:  # a failure changes it
             follow(rule)
+    # An update ends on stored facts, and so not in the step that gives up one of the instances on which it rests.
+    tried = {one.key for one in facts.primaries.on_trial}
+    if draft.desired is Desired.RUN and tried <= {one.key for one in draft.on_trial}:
+        follow(updating.conclude)
     if draft.desired is Desired.STOP:
         for rule in WHILE_STOPPING:
             follow(rule)

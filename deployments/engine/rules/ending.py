@@ -14,6 +14,7 @@ from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance, Job
+from deployments.remote.rules.leases import LATE
 from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.reasons import not_placed, too_late
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
@@ -45,7 +46,9 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
     if one.phase is Phase.HELD:
         expired = job.committed_until is not None and now > job.committed_until
         return "its orchestrator did not start it before the commit expired" if expired else ""
-    if one.leased and 0 < job.lease_s < silent_s:
+    # What stands by runs nothing. Until this site counts as lost, its orchestrator may stop a predecessor for it.
+    awaited_s = LATE.total_seconds() if one.phase is Phase.STANDING_BY and not one.spare else 0.0
+    if one.leased and 0 < job.lease_s < silent_s - awaited_s:
         return f"its orchestrator was silent for {silent_s:.0f} s"
     if one.uncovered:
         return "its contract has ended"

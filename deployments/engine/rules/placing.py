@@ -87,7 +87,11 @@ def former_homes(facts: Facts) -> dict[str, Machine]:
         same = {one.node for one in free if places.get(one.node) == one.place}
         homes = dict(origins) if update.back else {}
     last = sorted(facts.current.values(), key=lambda one: one.round)
-    homes |= {one.node: one.machine for one in last if one.node in same}
+    latest = {one.node: one.machine for one in last if one.node in same}
+    # A standby has taken over without an allocation that was stopped. The place of its volumes decides then.
+    mounting = (one for one in last if (wanted := facts.version.get(one.name)) and wanted.spec.volumes)
+    apart = {one.node for one in mounting if latest.get(one.node, one.machine).id != one.machine.id}
+    homes |= {node: one for node, one in latest.items() if node not in apart}
     staying = _homes(facts)
     return {node: one for node, one in homes.items() if node not in staying}
 

@@ -19,13 +19,15 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
     """Return the new instances whose turn has come.
 
     Nothing that works is touched before the whole version is prepared. Then an allocation waits for those on which it
-    depends, and copies go a few at a time. One whose instance is retired already waits for nothing.
+    depends, and copies go a few at a time. One whose instance is retired already waits only for what is on its way.
     """
     new = list(facts.in_phase(*WAITING))
     changing = (one for one in facts.active if not one.new and facts.outdated(one))
     if not new or (facts.update is None and not any(changing)):
         return new
-    found = [one for one in new if facts.current.get(one.name, one).retired]
+    coming = _coming(facts)
+    replacing = (one for one in new if facts.current.get(one.name, one).retired)
+    found = [one for one in replacing if coming.isdisjoint(_awaited(facts, facts.version[one.name].spec))]
     if facts.unprepared or copying(facts):
         return found
     trying = (one for one in facts.on_trial if one.desired is Desired.RUN and not _rested(facts, one, now))
@@ -59,9 +61,19 @@ def _rested(facts: Facts, one: Instance, now: datetime) -> bool:
     return one.current and passed(facts, one, now, facts.policy(one.name).delay_s)
 
 
+def _unproven(facts: Facts) -> set[str]:
+    return {one.name for one in facts.on_trial if not (one.up or tolerated(facts, one))}
+
+
+def _coming(facts: Facts) -> set[str]:
+    """Return the allocations of which nothing works until a new version is up. A move has no new version to prove."""
+    serving = {name for name, one in facts.current.items() if facts.serving(name) and facts.outdated(one)}
+    return set() if facts.move else _unproven(facts) - serving
+
+
 def _unsettled(facts: Facts) -> set[str]:
     """Return the allocations that are not yet as the update leaves them, with all that depend on those."""
-    unproven = {one.name for one in facts.on_trial if not (one.up or tolerated(facts, one))}
+    unproven = _unproven(facts)
 
     def settled(name: str) -> bool:
         one = facts.current.get(name)

@@ -7,8 +7,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
+import pytest
+
 from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.reconcile import reconcile
+from deployments.engine.rules.placing import former_homes
 from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor, Update
 from deployments.rules.reasons import complete
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
@@ -142,6 +145,45 @@ def test_a_job_that_stands_by_does_not_go_back_to_committing_with_another_instan
     held = new("db", current=True, desired=Desired.HOLD)
     given = facts("mail:2 db:2", new("mail", current=True), held, job=Job(confirmed_at=NOW), **LAUNCH)
     assert reconcile(given, NOW).expected.status is Status.PROVISIONING
+
+
+@pytest.mark.parametrize(("silent_s", "kept"), [(21, True), (85, True), (87, False)])
+def test_a_provider_keeps_a_prepared_successor_while_its_orchestrator_may_count_on_it(
+    silent_s: int, kept: bool
+) -> None:
+    job = Job(confirmed_at=NOW - timedelta(seconds=silent_s), lease_s=20)
+    given = facts("mail:2", new("mail", current=True, prepared=True, leased=True), job=job, **LAUNCH)
+    assert ("fail" not in actions(given)) is kept
+
+
+def test_a_version_asks_where_the_volumes_are_if_a_standby_has_taken_over_without_them() -> None:
+    ended = {"desired": Desired.RETIRE, "status": AllocationStatus.TERMINATED}
+    given = facts("db:2 web:2", running("db", **ended), running("web", machine=THERE, round=2, **ended))
+    update = Update(
+        number=2, previous=1, other=facts("db:1 web:1").version, round=2, patience_s=600, changed_at=NOW
+    )
+    assert given.version["db"].spec.volumes
+    assert former_homes(replace(given, update=update)) == {}
+
+
+def updating(version: str, *instances: Instance) -> Facts:
+    before = facts("db:1 web:1").version
+    update = Update(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
+    return facts(version, *instances, update=update, status=Status.UPDATING, round=2)
+
+
+def test_the_successor_of_a_lost_service_waits_until_its_new_dependency_is_up() -> None:
+    lost = {"desired": Desired.RETIRE, "status": AllocationStatus.FAILED}
+    successors = (new(name, round=2, prepared=True) for name in ("db", "web"))
+    given = updating("db:2 web:2", running("db", **lost), running("web", **lost), *successors)
+    assert actions(given) == ["switch over to shop.db", "start shop.db"]
+
+
+def test_an_update_does_not_end_in_the_step_that_gives_up_its_instance() -> None:
+    stopped = running("db", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
+    given = updating("db:2 web:1", stopped, new("db", round=2, desired=Desired.HOLD), running("web"))
+    assert actions(given) == ["give up the room of shop.db"]
+    assert actions(reconcile(given, NOW).expected) == ["end the update"]
 
 
 def test_programs_see_provisioning_even_if_the_first_report_says_running() -> None:
