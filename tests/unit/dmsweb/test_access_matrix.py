@@ -38,7 +38,7 @@ from tests.support.examples import tries_all
 from tests.support.rows import instance_row
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
-from tests.unit.dmsweb.sockets import Socket
+from tests.unit.dmsweb.sockets.client import Socket
 
 RANKS = ("viewer", "deployer", "operator", "admin")
 # `stranger` is the deployer of another team.

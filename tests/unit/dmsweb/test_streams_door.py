@@ -22,7 +22,7 @@ from deployments.outside import OUTSIDE, LogChunk
 from deployments.remote.services.grants import ensemble_grant, ensemble_ungrant
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
-from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
+from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from tests.unit.dmsweb.sockets.test_exec import heard, numbers, running, source
 
 __all__ = ["numbers", "source"]

@@ -16,7 +16,7 @@ from dmsweb.sockets.live import PAGES
 from node.pages import live
 from tests.support.rows import instance_row
 from tests.unit.dmsweb.moved import move
-from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
+from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
 pytestmark = pytest.mark.django_db(transaction=True)
 ORIGIN = (b"origin", b"http://localhost")

@@ -43,7 +43,7 @@ from node.volume.services import volume_mounted
 from tests.support.require import ROOT
 from tests.unit.dmsweb import test_streams_door as of_sites
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
-from tests.unit.dmsweb.sockets import PATIENCE_S
+from tests.unit.dmsweb.sockets.client import PATIENCE_S
 from tests.unit.dmsweb.test_share_matrix import TEAM, Things
 from tests.unit.test_layout import ROOMS
 

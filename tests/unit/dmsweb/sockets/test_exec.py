@@ -34,7 +34,7 @@ from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.rows import instance_row
 from tests.support.services import wait_for
-from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
+from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from workers.streams import terminals
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.asyncio]

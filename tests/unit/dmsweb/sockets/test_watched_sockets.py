@@ -19,7 +19,7 @@ from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
 from node.pages.live import account_group
 from tests.unit.dmsweb.conftest import PASSWORD
-from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
+from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
 pytestmark = pytest.mark.django_db(transaction=True)
 ORIGIN = (b"origin", b"http://localhost")

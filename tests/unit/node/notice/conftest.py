@@ -18,7 +18,8 @@ from node.notice.deliveries import channels_due, deliver_next, notices_route
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
 from tests.support.receivers import HOST, Mails, Webhooks
-from tests.unit.dmsweb.conftest import People, people  # noqa: F401
+from tests.unit.dmsweb.conftest import People
+from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414 - a fixture
 from workers.notice.sending import send
 from workers.storage.files.web import ALLOWED_VARIABLE
 
