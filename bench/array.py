@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 FIGURES = ("array-nomad", "array-list")
 TASKS, AT_ONCE, ROUNDS = 500, 20, 2
-BAR = 1.1
+NOMAD_BAR, BAR = 0.9, 1.1
 INFO = "/dms/node/deployment/info/array"
 FEW, MANY = 10, 10_000
 LISTS = ("/", "/deployments/", "/deployments/?status=queued&sort=name", "/api/v1/deployments/")
@@ -52,7 +52,7 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
 def against_nomad(count: int) -> Result:
     """Measure both in turns, from the request to the end of the last container."""
     work = Work(
-        "array-nomad", BAR, ROUNDS, 1, count, short=True, cores=1 / AT_ONCE, patience_s=300 + 3 * count
+        "array-nomad", NOMAD_BAR, ROUNDS, 1, count, short=True, cores=1 / AT_ONCE, patience_s=300 + 3 * count
     )
     with both() as pair:
         return pair.compared(work, on_site)

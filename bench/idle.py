@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import tempfile
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 import psutil
@@ -22,16 +23,21 @@ def run() -> list[Result]:
     """Bring a site up, let it settle, watch it do nothing."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder, BenchSite(Path(folder) / "home") as site:
         memory = memory_at_rest_mb(site)
-        before, begun = _processor_s(site), time.monotonic()
+        before, begun = processor_s(site), time.monotonic()
         time.sleep(WATCH_S)
-        percent = 100 * (_processor_s(site) - before) / (time.monotonic() - begun)
+        percent = 100 * (processor_s(site) - before) / (time.monotonic() - begun)
     return [Result("idle-memory", memory, 0.0, "MB"), Result("idle-processor", percent, 0.0, "% of a core")]
 
 
 def memory_at_rest_mb(site: BenchSite) -> float:
     """Let a site settle that has just started, and return the PSS of all its processes."""
     time.sleep(SETTLE_S)
-    return float(sum(process.memory_full_info().pss for process in _processes(site))) / 1e6
+    return memory_mb(_processes(site))
+
+
+def memory_mb(processes: Iterable[psutil.Process]) -> float:
+    """Return the sum of their PSS."""
+    return float(sum(process.memory_full_info().pss for process in processes)) / 1e6
 
 
 def _processes(site: BenchSite) -> list[psutil.Process]:
@@ -46,6 +52,7 @@ def _processes(site: BenchSite) -> list[psutil.Process]:
     return [supervisor, *supervisor.children(recursive=True)]
 
 
-def _processor_s(site: BenchSite) -> float:
+def processor_s(site: BenchSite) -> float:
+    """Return the processor time that all processes of a site have taken."""
     times = [process.cpu_times() for process in _processes(site)]
     return sum(one.user + one.system + one.children_user + one.children_system for one in times)

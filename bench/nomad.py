@@ -20,8 +20,9 @@ from functools import partial
 from pathlib import Path
 
 import docker
+import psutil
 
-from bench import deploy_one
+from bench import deploy_one, idle
 from bench.deploy_50 import COMMAND, CORES, COUNT, PATIENCE_S, RAM_MIB, THREADS
 from bench.deploy_one import IMAGE, _post, _wait
 from bench.nomad_agent import CORE_MHZ, Agent, seconds_of
@@ -36,7 +37,10 @@ MARK = "bench.round"
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """`deployments` of `each` containers. Short tasks are measured to their end, and services to their start."""
+    """`deployments` of `each` containers. Short tasks are measured to their end, and services to their start.
+
+    With `stop`, the time runs from the request to stop them to their end.
+    """
 
     name: str
     bar: float
@@ -44,6 +48,7 @@ class Work:
     deployments: int
     each: int
     short: bool = False
+    stop: bool = False
     cores: float = CORES
     patience_s: float = PATIENCE_S
 
@@ -55,14 +60,16 @@ class Work:
 WORKS = (
     Work("nomad-one", 1.0, 10, deployments=1, each=1),
     Work("nomad-50", 0.8, 2, deployments=1, each=COUNT),
-    Work("nomad-50-apart", 1.0, 2, deployments=COUNT, each=1),
-    Work("nomad-50-tasks", 1.0, 2, deployments=COUNT, each=1, short=True),
+    Work("nomad-50-apart", 0.95, 2, deployments=COUNT, each=1),
+    Work("nomad-50-tasks", 0.9, 2, deployments=COUNT, each=1, short=True),
+    Work("nomad-50-stop", 1.0, 2, deployments=1, each=COUNT, stop=True),
 )
 # The container in which commands run. Its cores are a limit only on the site, and a small one would slow the engine.
 AT_HAND = Work("commands", 0, 41, deployments=1, each=1, cores=1)
 # The seconds that our commands may take longer than Nomad's.
 MORE_S = {"nomad-list": 0.15, "nomad-exec": 0.3}
-FIGURES = (*MORE_S, *(work.name for work in WORKS))
+MEMORY, MEMORY_BAR = "nomad-memory", 2.8
+FIGURES = (MEMORY, *MORE_S, *(work.name for work in WORKS))
 # Submits a work whose containers have a mark, and takes it away at the end of the context.
 Submit = Callable[[Work, str], AbstractContextManager[None]]
 
@@ -130,9 +137,15 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
         begun = time.time()
         with submit(work, mark):
             events = list(itertools.islice(stream, count))
+            begun = time.time() if work.stop else begun
     good = [event for event in events if event["Actor"]["Attributes"].get("exitCode", "0") == "0"]
     if len(good) < count:
         raise RuntimeError(f"{work.name}: only {len(good)} of {count} containers have done their work")
+    if work.stop:
+        with closing(
+            engine.events(since=int(begun), until=limit, filters=filters | {"event": "die"}, decode=True)
+        ) as ends:
+            events = list(itertools.islice(ends, count))
     # A site keeps one network for its next deployment. Further ones would help its next round, or delay Nomad's.
     of_node = {"label": f"dms.node={events[0]['Actor']['Attributes'].get('dms.node')}"}
     while engine.containers(all=True, filters=marked) or len(engine.networks(filters=of_node)) > 1:
@@ -232,6 +245,10 @@ def run() -> list[Result]:
     figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""))
     results: list[Result] = []
     with both() as pair:
+        if MEMORY in figures:
+            ours, agent = idle.memory_at_rest_mb(pair.site), psutil.Process(pair.agent.pid)
+            theirs = idle.memory_mb([agent, *agent.children(recursive=True)])
+            results.append(Result.at_most(MEMORY_BAR, MEMORY, ours, theirs, "MB"))
         if of_commands := [name for name in figures if name in MORE_S]:
             results += commands(pair.site, pair.agent, of_commands)
         for work in (work for work in WORKS if work.name in figures):

@@ -121,6 +121,7 @@ class Agent:
             log = stack.enter_context((self._folder / "log").open("wb"))
             command = [*APART, "sh", "-c", BEGIN, str(self._folder)]
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))
+            self.pid = process.pid
             stack.callback(process.kill)
             if not (process.stdout and process.stdout.readline()):
                 raise self._fault()

@@ -1,4 +1,4 @@
-"""This checkout against an earlier release, in turns: one container, fifty deployments of one, and memory at rest.
+"""This checkout against an earlier release, in turns: one container, fifty deployments of one, short tasks, and memory.
 
 `--release` names it: a commit, a tag or a .tar.gz file. Both sites use the same packages and the same engine.
 """
@@ -9,10 +9,13 @@ import os
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from bench import deploy_50, deploy_one, idle
+import docker
+
+from bench import deploy_50, deploy_one, idle, nomad
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
@@ -20,7 +23,8 @@ from dmsweb.launch.assets import assets
 from dmsweb.testbed.release import unpack
 
 LAST_RELEASE = "6d82045"
-TIME_BAR, MEMORY_BAR = 1.15, 1.5
+TIME_BAR, MEMORY_BAR, TASK_BAR = 1.15, 1.5, 0.4
+TASKS = next(work for work in nomad.WORKS if work.short)
 
 
 def run() -> list[Result]:
@@ -38,16 +42,26 @@ def run() -> list[Result]:
                 deploy_one.until_running(site)  # builds the image
             one = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
+            task = _in_turns(sites, TASKS.rounds, _processor_ms)
         memory = _in_turns(sites, 1, _memory)
     return [
         Result.at_most(TIME_BAR, "release-one", *one, "s"),
         Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
+        Result.at_most(TASK_BAR, "release-task", *task, "ms"),
         Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),
     ]
 
 
 def _fifty(site: BenchSite) -> float:
     return deploy_50.until_all_run(site, deploy_50.COUNT, 1)
+
+
+def _processor_ms(site: BenchSite) -> float:
+    """Return the processor time that the site takes for one of fifty short tasks."""
+    before = idle.processor_s(site)
+    with closing(docker.from_env()) as client:
+        nomad.measure(client.api, TASKS, partial(nomad.on_site, site))
+    return 1000 * (idle.processor_s(site) - before) / TASKS.deployments
 
 
 def _memory(site: BenchSite) -> float:
