@@ -143,8 +143,11 @@ def has_failed(facts: Facts, one: Instance) -> bool:
 
 
 def tolerated(facts: Facts, one: Instance) -> bool:
-    """Say whether an instance has failed after its start, and the update goes on all the same."""
-    if one.new or not has_failed(facts, one):
+    """Say whether an instance has failed after its start, and the update goes on all the same.
+
+    One that has ended for good does not take the place of an instance that works.
+    """
+    if one.new or not has_failed(facts, one) or (one.phase is Phase.ENDED_BESIDE and facts.serving(one.name)):
         return False
     policy, service = facts.policy(one.name), facts.version[one.name].spec.service
     copies = {name for name, wanted in facts.version.items() if wanted.spec.service == service}

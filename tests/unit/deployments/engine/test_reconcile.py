@@ -13,6 +13,7 @@ from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules.placing import former_homes
 from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor, Update
+from deployments.ensemble.model import CONTINUE, UpdateSpec
 from deployments.rules.reasons import complete
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from tests.unit.deployments.engine.any_order.network import NODES, wanted
@@ -184,6 +185,16 @@ def test_an_update_does_not_end_in_the_step_that_gives_up_its_instance() -> None
     given = updating("db:2 web:1", stopped, new("db", round=2, desired=Desired.HOLD), running("web"))
     assert actions(given) == ["give up the room of shop.db"]
     assert actions(reconcile(given, NOW).expected) == ["end the update"]
+
+
+def test_a_successor_that_has_ended_for_good_replaces_nothing_that_works() -> None:
+    dead = running("web", "2", round=2, current=False, status=AllocationStatus.FAILED, cause="exit_code")
+    given = updating("db:1 web:2", running("db"), running("web"), dead)
+    web = given.version["web"]
+    going_on = replace(web, spec=replace(web.spec, update=UpdateSpec(failure_action=CONTINUE)))
+    plan = reconcile(replace(given, version={**given.version, "web": going_on}), NOW)
+    assert plan.actions[0].verb == "go back"
+    assert plan.expected.serving("web")
 
 
 def test_programs_see_provisioning_even_if_the_first_report_says_running() -> None:
