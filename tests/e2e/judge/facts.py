@@ -21,6 +21,7 @@ HOST = {
     "CapDrop": ("cap_drop",),
     "SecurityOpt": ("security_opt",),
     "Privileged": ("privileged",),
+    "CpusetCpus": ("cpuset",),
     "Dns": ("dns",),
     "DnsOptions": ("dns_opt",),
     "DnsSearch": ("dns_search",),

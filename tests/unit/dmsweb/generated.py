@@ -59,8 +59,8 @@ class Logs:
     def read(self, *args: Any, **kwargs: Any) -> Iterator[bytes]:
         yield b"one\n"
 
-    def part(self, *args: Any, **kwargs: Any) -> work_outside.Part:
-        return work_outside.Part([], end=True)
+    def part(self, *args: Any, **kwargs: Any) -> work_outside.LogChunk:
+        return work_outside.LogChunk([], end=True)
 
     def attempts(self, allocation_id: str) -> list[int]:
         return [1]

@@ -13,9 +13,9 @@ from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules.placing import former_homes
 from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor, Update
-from deployments.ensemble.model import CONTINUE, UpdateSpec
 from deployments.rules.reasons import complete
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
+from deployments.spec.ensemble.model import CONTINUE, UpdateSpec
 from tests.unit.deployments.engine.any_order.network import NODES, wanted
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)

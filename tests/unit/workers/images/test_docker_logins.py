@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.spec.ensemble.workload.model import Workload
 from workers.images import logins
 from workers.images.logins import Login, operators, own
 
@@ -86,6 +87,6 @@ def test_a_damaged_file_is_no_login(text: str, config: Path) -> None:
 
 def test_a_workload_may_bring_its_own() -> None:
     given = {"registry_login": {"username": "me", "password": SECRET}}
-    login = own(given)
+    login = own(Workload.of(given))
     assert login is not None and sent(login) == {"username": "me", "password": SECRET}
-    assert own({}) is None
+    assert own(Workload()) is None

@@ -48,7 +48,6 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     found = deployment.allocations.get()
     volume = volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now())
     volume_begin(volume.pk, found.pk)
-    monkeypatch.setattr(disks, "collect", lambda execution_id: None)
     return found
 
 

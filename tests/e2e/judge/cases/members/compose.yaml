@@ -40,6 +40,7 @@ services:
     container_name: ${COMPOSE_PROJECT_NAME}-names
     hostname: named
     domainname: example.test
+    cpuset: "0"
     dns: 127.0.0.53
     dns_search: example.test
     dns_opt: ["ndots:2"]

@@ -32,17 +32,20 @@ from tests.unit.deployments import world
 PACK = """
 import sys
 from pathlib import Path
-from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.files.scan import scan
 
 if __name__ == "__main__":
     from dmsweb.cli.deployment.translate import converted
+    from dmsweb.cli.files.luggage import Luggage as Uploads
+    keyword = "luggage"
 else:
     from dmsweb.cli.files.compose import converted
+    from dmsweb.cli.files.uploads import Uploads
+    keyword = "uploads"
 
 def pack(folder, keep):
     uploads = Uploads()
-    text = converted([str(folder / "compose.yaml")], folder, uploads=uploads).text
+    text = converted([str(folder / "compose.yaml")], folder, **{keyword: uploads}).text
     for (place, _, _), packed in uploads._found.items():
         later = {}
         if hasattr(packed, "for_image"):

@@ -190,7 +190,7 @@ def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_
     assert LATER_FEATURES[IN_NETWORKS] == "0.3.0"
 
 
-def test_only_the_front_in_a_network_with_a_way_out_has_the_ports():
+def test_only_the_load_balancer_in_a_network_with_a_way_out_has_the_ports():
     web = {"networks": {"back": {"aliases": ["office"]}, "front": None}, "scale": 2}
     ensemble = project({"back": {"internal": True}, "front": None}, web=web).ensemble
     assert ensemble is not None
@@ -199,8 +199,10 @@ def test_only_the_front_in_a_network_with_a_way_out_has_the_ports():
         for name, spec in ensemble.allocations.items()
         if (naming := naming_of(spec, name))
     ]
-    fronts = [(one.network.name, one.names, len(one.ports), one.targets) for one in layout_of(members).fronts]
-    assert fronts == [
+    balancers = [
+        (one.network.name, one.names, len(one.ports), one.targets) for one in layout_of(members).balancers
+    ]
+    assert balancers == [
         ("front", ("web",), 1, ("web-1", "web-2")),
         ("back", ("office", "web"), 0, ("web-1", "web-2")),
     ]
