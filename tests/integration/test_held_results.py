@@ -29,7 +29,6 @@ from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError, State
 from workers.images.base import REFERENCE
-from workers.runner.reconciliation import compare
 from workers.storage.browse.tree import CHUNK_BYTES
 from workers.storage.files.results import Archive
 from workers.streams.terminals import AllocationTerminals
@@ -92,11 +91,11 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
     listed = run.executor_of(row).executions(node.identity.did)
     slow.close()
     assert [one.state for one in listed] == [State.EXITED]
-    compare(node)
+    run.compare(node)
     assert copied(row) == (WHOLE, 0)
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
-    compare(node)
+    run.compare(node)
     assert not stays(row) and results_left(row).held == []
     assert ledger(node).kept_containers.disk_bytes == 0
     assert copied(row) == ({"out": 0, "out/small": 6}, 1)
@@ -116,7 +115,7 @@ def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
     row = finished(node, executor)
     assert copied(row) == (WHOLE, 0)
     row.deployment.delete()
-    compare(node)
+    run.compare(node)
     assert not stays(row)
 
 
@@ -128,7 +127,7 @@ def test_an_owner_beyond_the_limit_keeps_only_their_newest(
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)
     owner = world.make_owner()
     rows = [finished(node, executor, owner) for _ in range(2)]
-    compare(node)
+    run.compare(node)
     assert [stays(row) for row in rows] == [False, True]
 
 

@@ -35,7 +35,7 @@ from tests.unit.deployments import world
 from workers.executors.registry import container_name
 from workers.network.bridges import Networks, network_name
 from workers.network.names import tool
-from workers.runner import names, reconciliation
+from workers.runner import names
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("image")]
 __all__ = ["site"]
@@ -264,7 +264,7 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
 
     front.kill()
     front.wait()
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert version_at(place) == version_at(shop.inner("proxy")) == "v2"
 
     stop_ask(shop.deployment, "enough")
@@ -275,14 +275,14 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
 def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(shop: Shop):
     shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
     shop.deploy(web=web("v1", replicas=3, healthcheck=check), proxy=proxy())
-    reconciliation.compare(shop.site.node)  # the worker's task, which nobody runs here
+    run.compare(shop.site.node)  # the worker's task, which nobody runs here
     place = shop.public("web-1")
     assert Counter(get(place) for _ in range(6)) == {f"v1 web-{number}": 2 for number in (1, 2, 3)}
     assert shop.resolved("web-2", by="proxy") == {shop.row("web-2").priv_addr}
 
     get(shop.inner("web-2"), "/ill")
     shop.site.until(lambda: shop.row("web-2").health == "unhealthy", "the copy to be unhealthy")
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert {get(shop.inner("proxy")) for _ in range(4)} == {"v1 web-1", "v1 web-3"}
 
     with visited(place) as seen:
@@ -302,13 +302,13 @@ def test_a_second_copy_leaves_the_first_its_container_and_its_port(shop: Shop):
         shop.apply(web=web("v1", replicas=2, healthcheck=CHECK))
         shop.settled()
     assert (set(seen), shop.container(shop.row("web")).id) == ({"v1"}, first)
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     common = shop.public("web-2")
     assert len({get(common) for _ in range(4)}) == 2
 
     shop.apply(web=web("v2", replicas=2, healthcheck=CHECK))
     shop.settled()
-    reconciliation.compare(shop.site.node)
+    run.compare(shop.site.node)
     assert (shop.public("web"), shop.public("web-2")) == (place, common)
     assert [len({get(one) for _ in range(4)}) for one in (place, common)] == [2, 2]
 

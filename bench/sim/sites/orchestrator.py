@@ -109,9 +109,14 @@ class Orchestrated(Deployment):
         """Move all that runs elsewhere to a node, or everything to any other."""
         rows, now = self.rows, self.world.now
         running = (one for one in rows.current.values() if one.live and one.desired is Desired.RUN)
-        if origins := {
-            one.node: one.machine for one in running if target is None or one.machine.id != target.id
-        }:
+        origins = {one.node: one.machine for one in running if target is None or one.machine.id != target.id}
+        home, origin = self.volume.home, origins.get(self.volume.node)
+        starting = (
+            one.node for one in rows.current.values() if one.active and one.status is AllocationStatus.PENDING
+        )
+        if home and origin and home.id != origin.id and self.volume.node in starting:
+            return  # as `deployments.move.services.route_of`, which refuses this
+        if origins:
             self.do(BeginMove("somebody asks for it", origins))
             assert self.rows.update is not None
             self.store(update=replace(self.rows.update, move=Move(origins=origins), changed_at=now))

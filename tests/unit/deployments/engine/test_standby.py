@@ -16,6 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.engine.preview import launch_of, next_step_of
 from deployments.given import read_given
+from deployments.lifecycle.move.services import route_of
 from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
@@ -252,6 +253,17 @@ def test_everybody_is_told_which_data_a_standby_will_not_have(three: Three) -> N
         f"the volume rows stays behind on {three[1].name}; on {three[2].name}, here begins with an empty one"
     )
     assert left in timeline(deployment)
+
+
+def test_a_standby_that_has_not_begun_is_not_moved_away_from_the_data(three: Three) -> None:
+    deployment = world.submit(three[0], world.make_owner(), shop(volumes=DATA))
+    Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
+    played(deployment)
+    lose(three[1])
+    deployment_advance(deployment.pk)
+    deployment.refresh_from_db()
+    with pytest.raises(Refusal, match=f"about to start on {three[2].name}: the volume rows stays behind"):
+        route_of(deployment, "")
 
 
 def test_the_quota_counts_standbys(three: Three) -> None:
