@@ -1,1 +1,1 @@
-"""What work has used, and what that costs."""
+"""The resources that work has used, and their cost."""

@@ -1,1 +1,1 @@
-"""What happens to work over time: its versions, moves, schedules, allocations and notices."""
+"""Work over time: its versions, moves, schedules, allocations and notices."""

@@ -265,7 +265,7 @@ class Allocation(Recorded):
 
     @property
     def workload(self) -> Workload:
-        """What it runs."""
+        """The workload in its `spec`."""
         execution = self.spec["execution"]
         return Workload.of(execution["params"], execution["type"])
 

@@ -29,6 +29,7 @@ from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError, State
 from workers.images.base import REFERENCE
+from workers.runner.request import executor_of
 from workers.storage.browse.tree import CHUNK_BYTES
 from workers.storage.files.results import Archive
 from workers.streams.terminals import AllocationTerminals
@@ -80,7 +81,7 @@ def copied(row: Allocation) -> tuple[dict[str, int], int]:
 
 
 def stays(row: Allocation) -> bool:
-    return run.executor_of(row).inspect(row.execution_id).state is not State.GONE
+    return executor_of(row).inspect(row.execution_id).state is not State.GONE
 
 
 @pytest.mark.usefixtures("tight")
@@ -88,7 +89,7 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
     row = finished(node, executor)
     assert row.deployment.status == states.COMPLETED and results_left(row).held == ["/work/out"]
     slow = AllocationTerminals().open(row.pk, Command(files="pack", argv=("/work/out",)))
-    listed = run.executor_of(row).executions(node.identity.did)
+    listed = executor_of(row).executions(node.identity.did)
     slow.close()
     assert [one.state for one in listed] == [State.EXITED]
     run.compare(node)
@@ -136,7 +137,7 @@ def test_results_are_stored_when_the_engine_answers_again(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(*_: object) -> Iterator[bytes]:
-        patch.setattr(type(run.executor_of(Allocation.objects.get())), "inspect", away)
+        patch.setattr(type(executor_of(Allocation.objects.get())), "inspect", away)
         asked.append(True)
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 

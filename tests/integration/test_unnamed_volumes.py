@@ -20,6 +20,7 @@ from deployments.services.stop import stop_ask
 from deployments.storage.volume.unnamed import going_with, name_for
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
+from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.starting import volumes
@@ -132,6 +133,7 @@ def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
     SIZES.measure(Volume.objects.get())
     volume, db = Volume.objects.get(), row(deployment, "db")
     enforce_disk(db, volume.charges[db.pk])
+    run.collect(db.execution_id)
     ended = row(deployment, "db")
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
 

@@ -1,4 +1,4 @@
-"""What an executor is given to start an attempt."""
+"""The work order for an attempt, and the request that an executor gets for it."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Context(Protocol):
 
 @dataclass(frozen=True, kw_only=True)
 class WorkOrder:
-    """What the site asks of a node for one attempt. It is plain data, and is made anew for each attempt."""
+    """The site's order to a node for one attempt. It is plain data, and is made anew for each attempt."""
 
     execution_id: str
     allocation_id: str

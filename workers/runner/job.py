@@ -1,4 +1,4 @@
-"""What an action and the runner tell each other while the action is under way."""
+"""The state that an action and the runner share while the action is under way."""
 
 from __future__ import annotations
 

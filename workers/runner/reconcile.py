@@ -17,7 +17,7 @@ from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
 
 
 class Verb(StrEnum):
-    """What a node does with an instance."""
+    """The kinds of actions on an instance."""
 
     PREPARE = "prepare"
     START = "start"
@@ -62,7 +62,7 @@ class Action:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeState:
-    """What a node knows. It forgets all of it when its worker ends, and learns the ends again from its executors."""
+    """The knowledge of a node. It goes with its worker, and the next one learns the ends from its executors."""
 
     limits: Mapping[Verb, int]  # of each lane
     ended: Set[str] = frozenset()  # executions that have ended, or are gone
@@ -95,7 +95,7 @@ def reconcile_node(assignments: Sequence[Assignment], node: NodeState, now: date
         due_at = now if has_ended else assignment.due_at
         if due_at is None or action.subject in busy or assignment.key in busy:
             continue
-        # What it depends on has ended, too. Once that is stored, the site says whose turn it is.
+        # One of its dependencies has ended, too. Once that is stored, the site says whose turn it is.
         lowest = ending.get(assignment.deployment_id, assignment.level)
         if action.verb is Verb.START and assignment.restarting and lowest < assignment.level:
             continue

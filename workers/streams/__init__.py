@@ -1,1 +1,1 @@
-"""What people read from running work, or send into it: logs, terminals and ports."""
+"""The streams from and to running work: logs, terminals and ports."""

@@ -46,7 +46,7 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
     if one.phase is Phase.HELD:
         expired = job.committed_until is not None and now > job.committed_until
         return "its orchestrator did not start it before the commit expired" if expired else ""
-    # What stands by runs nothing. Until this site counts as lost, its orchestrator may stop a predecessor for it.
+    # A waiting instance runs nothing. Until this site counts as lost, its orchestrator may stop another for it.
     awaited_s = LATE.total_seconds() if one.phase is Phase.STANDING_BY and not one.spare else 0.0
     if one.leased and 0 < job.lease_s < silent_s - awaited_s:
         return f"its orchestrator was silent for {silent_s:.0f} s"

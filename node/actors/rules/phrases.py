@@ -1,4 +1,4 @@
-"""What the audit log says of a behavior: a phrase such as "stop {ID:deployment}".
+"""The phrase of a behavior in the audit log, such as "stop {ID:deployment}".
 
 `{Member}` stands for a member of the request, and `{Member:kind}` for something that has a page. `{Member:service}` is
 an allocation's name without its node. `[...]` is left out when a member inside is empty; `[a|b]` then gives `b`.

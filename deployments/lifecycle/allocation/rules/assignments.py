@@ -12,7 +12,7 @@ from deployments.rules.failures import Cause
 
 
 class Wish(StrEnum):
-    """What the site wants of an instance."""
+    """The site's wish for an instance."""
 
     PREPARE = "prepare"
     START = "start"
@@ -60,7 +60,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress(Report):
-    """What the node is doing, or waits for."""
+    """A text about the work or the wait of a node."""
 
     text: str
 

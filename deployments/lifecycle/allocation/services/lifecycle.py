@@ -1,4 +1,4 @@
-"""What the site does to instances: it asks for their starts and stops, and writes them off."""
+"""Asks for the starts and stops of instances, and writes them off."""
 
 from __future__ import annotations
 

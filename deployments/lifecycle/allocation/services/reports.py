@@ -57,7 +57,7 @@ DONE: Final = Case(
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What an end means for an instance: its status, its cause, and a sentence for the timeline."""
+    """The result of an end for an instance: its status, its cause, and a sentence for the timeline."""
 
     status: Status
     cause: Cause

@@ -33,7 +33,7 @@ _STAGE: Final = Rule(
 
 @dataclass(frozen=True, kw_only=True)
 class BuildSecret(Record):
-    """What `RUN --mount=type=secret` can read."""
+    """A value that `RUN --mount=type=secret` can read."""
 
     WHAT, REQUIRED = "a secret of a build", ("id",)
 

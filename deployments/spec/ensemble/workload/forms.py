@@ -21,7 +21,7 @@ SIZES: Final = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, **units.SIZES}
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """What a text has to be: a pattern or a test. An error says that the text `fault`, and has the `hint`."""
+    """The rule for a text: a pattern or a test. An error says that the text `fault`, and has the `hint`."""
 
     test: str | re.Pattern[str] | Callable[[str], object]
     hint: str

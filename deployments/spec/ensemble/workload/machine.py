@@ -1,4 +1,4 @@
-"""What only a virtual machine has: its disks, the places of its files, and what its emulator needs."""
+"""The disks of a virtual machine, the places of its files, and the needs of its emulator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PLACE: Final = "/files"
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 # The same with its owner before it, if it is to be that of another person.
 FULL_NAME: Final = re.compile(rf"(?:[\w@+][\w.@+:-]{{0,159}}/)?{NAME.pattern}")
-# What a node says about its guests: they run on its own processor, it has this firmware, it has no Docker.
+# A node says this of its guests: they run on its own processor, it has this firmware, it has no Docker.
 KVM, UEFI, ALONE = "kvm", "uefi", "alone"
 
 

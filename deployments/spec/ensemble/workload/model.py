@@ -49,7 +49,7 @@ def _namespace(what: str) -> str:
 
 @dataclass(frozen=True, kw_only=True)
 class Workload(Record):
-    """What an allocation runs. `type` names its executor.
+    """The program of an allocation, with its options. `type` names its executor.
 
     `other` has the members that this release does not know, or not in this form. As in the original, they are stored
     and passed on, and the rules of confinement look through them.

@@ -30,7 +30,7 @@ class Form(Generic[Value]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """What a record knows about one of its members. `member` explains the fields."""
+    """The declaration of one member of a record. `member` explains the fields."""
 
     form: Form[Any]
     about: str
