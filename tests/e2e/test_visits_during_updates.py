@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +26,8 @@ PAUSE_S = 0.04  # two clients make up to 50 requests a second
 
 @pytest.fixture(scope="module")
 def image() -> Iterator[str]:
-    with web_image(tag="dms-test/visited:1") as tag:
+    # Its tests may run in two processes, and each removes its image.
+    with web_image(tag=f"dms-test/visited:{os.getpid()}") as tag:
         yield tag
 
 
