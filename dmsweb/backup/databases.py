@@ -8,6 +8,7 @@ import shutil
 import sqlite3
 import subprocess
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 from django.conf import settings
 from django.db import connections
@@ -108,17 +109,21 @@ def _tool(name: str, *arguments: str | Path) -> None:
     # As in Django, a part of the URL counts before an option of the same name.
     parts = {name.lower(): given[name] for name in ("HOST", "PORT", "USER", "PASSWORD") if given[name]}
     options = {"dbname": given["NAME"], **given["OPTIONS"], **parts}
-    # Pass the password in the environment: every user of the machine can read command lines.
-    password = {"PGPASSWORD": options.pop("password")} if "password" in options else {}
-    options.pop("sslpassword", None)
-    done = subprocess.run(
-        [path, "--no-password", f"--dbname={make_conninfo(**options)}", *map(str, arguments)],
-        env={**os.environ, **password},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    # Every user of the machine can read command lines, so no password stands there.
+    hidden = {"PGPASSWORD": options.pop("password")} if "password" in options else {}
+    with NamedTemporaryFile("w") as services:
+        # libpq has no variable for the passphrase of a client's key. It reads one from a service file.
+        if (passphrase := options.pop("sslpassword", None)) and "service" not in options:
+            print(f"[dms]\nsslpassword={passphrase}", file=services, flush=True)
+            hidden |= {"PGSERVICEFILE": services.name, "PGSERVICE": "dms"}
+        done = subprocess.run(
+            [path, "--no-password", f"--dbname={make_conninfo(**options)}", *map(str, arguments)],
+            env={**os.environ, **hidden},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
     if done.returncode:
         last = (done.stderr.strip().splitlines() or ["no message"])[-1]
         raise Refusal("tool_failed", f"{name} failed: {last}", status=500, hint=TOOLS_HINT)

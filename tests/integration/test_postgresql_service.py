@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import socket
+import subprocess
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,10 +17,10 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.backup import databases
 from dmsweb.launch.service.postgresql import login_rules, missed_its_address
 from tests.support.require import require
-from tests.support.services import postgres_cluster
+from tests.support.services import postgres_cluster, wait_for
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def url():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
@@ -51,16 +53,54 @@ def test_a_machine_with_a_network_of_one_address_is_admitted(url, own, other, ad
     assert any(ip_address(other) in one for one in ranges) is admitted
 
 
-def test_a_dump_has_the_options_of_the_connection(url, tmp_path, monkeypatch):
+@pytest.fixture
+def dump(url, tmp_path, monkeypatch):
     require("pg_dump")
     parts = urlsplit(url)
 
-    def dump(**options):
+    def dumped(**options):
         given = {"NAME": "dms", "USER": "dms", "PASSWORD": parts.password, "HOST": "", "PORT": parts.port}
         default = SimpleNamespace(vendor="postgresql", settings_dict=given | {"OPTIONS": options})
         monkeypatch.setattr(databases, "connections", {"default": default})
         return databases.snapshot(tmp_path)[databases.DUMP].read_bytes()
 
+    return dumped
+
+
+def test_a_dump_has_the_options_of_the_connection(dump):
     assert dump(host="127.0.0.1").startswith(b"PGDMP")
     with pytest.raises(Refusal, match="SSL was required"):
         dump(host="127.0.0.1", sslmode="require")
+
+
+def test_a_dump_opens_a_client_key_that_has_a_passphrase(url, dump, tmp_path):
+    def key_pair(folder, name, *more):
+        key, certificate = folder / f"{name}.key", folder / f"{name}.crt"
+        words = [
+            "req",
+            "-x509",
+            "-newkey",
+            "rsa:2048",
+            "-subj",
+            "/CN=dms",
+            "-keyout",
+            key,
+            "-out",
+            certificate,
+        ]
+        subprocess.run(["openssl", *words, *more], check=True, capture_output=True)
+        key.chmod(0o600)
+        return key, certificate
+
+    with psycopg.connect(url, autocommit=True) as server:
+        folder = Path(server.execute("SHOW data_directory").fetchone()[0])
+        for file in key_pair(folder, "server", "-nodes"):
+            os.chown(file, folder.stat().st_uid, -1)
+        server.execute("ALTER SYSTEM SET ssl = on")
+        server.execute("SELECT pg_reload_conf()")
+        wait_for(lambda: server.execute("SHOW ssl").fetchone()[0] == "on", what="TLS")
+    key, certificate = key_pair(tmp_path, "client", "-passout", "pass:two words")
+    options = {"host": "127.0.0.1", "sslmode": "require", "sslkey": key, "sslcert": certificate}
+    assert dump(**options, sslpassword="two words").startswith(b"PGDMP")
+    with pytest.raises(Refusal, match="private key"):
+        dump(**options, sslpassword="another")

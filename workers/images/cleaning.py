@@ -45,6 +45,7 @@ from workers.executors.registry import executors
 from workers.runtime.pool import send_once
 
 if TYPE_CHECKING:
+    from workers.executors.docker.executor import DockerExecutor
     from workers.images.stock import Seen, Stock
 
 logger = logging.getLogger(__name__)
@@ -57,22 +58,23 @@ RECORDING = threading.Lock()
 PULL = "workers.tasks.images.pull"
 
 
-def stock_of(node: Node) -> Stock | None:
-    """Return the images of the node's engine, or None for a node without one."""
+def _docker_of(node: Node) -> DockerExecutor | None:
     from workers.executors.docker.executor import DockerExecutor
 
     found = executors(node.identity.did).get("docker")
-    return found.stock if isinstance(found, DockerExecutor) else None
+    return found if isinstance(found, DockerExecutor) else None
+
+
+def stock_of(node: Node) -> Stock | None:
+    """Return the images of the node's engine, or None for a node without one."""
+    return docker.stock if (docker := _docker_of(node)) else None
 
 
 def own_images_build(node: Node) -> None:
     """Build the helper images of an onboarded node. If that fails, the first use tries again and says why."""
-    from workers.executors.docker.executor import DockerExecutor
-
-    found = executors(node.identity.did).get("docker")
-    if isinstance(found, DockerExecutor) and onboarding.status(node):
+    if (docker := _docker_of(node)) and onboarding.status(node):
         with suppress(ExecutorError):
-            found.own_images_build()
+            docker.own_images_build()
 
 
 def turn(node: Node, lacking: int = 0) -> int:

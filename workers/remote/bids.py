@@ -74,7 +74,7 @@ def _together(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
     pool.shutdown(wait=False, cancel_futures=True)
     leave_if_stopping()
     for did in late:
-        rounds.round_silent(request, did, rounds.LATE)
+        rounds.round_silent(request, did, rounds.UNASKED if asking[did].cancelled() else rounds.LATE)
 
 
 def _others_there(peers: Sequence[Peer]) -> int:
@@ -188,7 +188,8 @@ def bids_of(request: BidRequest, peer: Peer) -> None:
             return
         left_s = rounds.time_left_s(request)
         if left_s <= 0:
-            raise Unreachable("answer", "the round was over before this site had asked it")
+            rounds.round_silent(request, peer.did, rounds.UNASKED)
+            return
         # End a little before the round does, so that it has the reason when no site answers.
         timeout_s = left_s * 0.9
         named = any(item["V1"].get("Peer") for item in wanted["Request"])

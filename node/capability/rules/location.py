@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
+from capabilities.rules.hosts import is_public
+
 # Latitude and longitude in degrees.
 Coordinates = tuple[float, float]
 # The largest error that coordinates may have. Less exact ones are not used.
@@ -77,8 +79,7 @@ def public(text: str) -> Address | None:
     except ValueError:
         return None
     mapped = found.ipv4_mapped if isinstance(found, ipaddress.IPv6Address) else None
-    found = mapped or found
-    return found if found.is_global and not found.is_multicast else None
+    return (mapped or found) if is_public(text) else None
 
 
 def network_of(text: str) -> str:

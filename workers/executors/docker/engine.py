@@ -188,10 +188,9 @@ class Engine:
             raise ExecutorError(
                 cause, f"{what}: {words(error)}{_full(error)}", transient=error.is_server_error()
             ) from error
-        except (requests.ConnectionError, requests.Timeout) as error:
-            self.reset()
-            raise unreachable(f"{what}: {_words(error)}") from error
         except (requests.RequestException, urllib3.exceptions.HTTPError) as error:
+            if isinstance(error, requests.ConnectionError | requests.Timeout):
+                self.reset()
             raise unreachable(f"{what}: {_words(error)}") from error
         except DockerException as error:
             raise ExecutorError(cause, f"{what}: {error}") from error

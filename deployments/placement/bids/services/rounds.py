@@ -49,6 +49,7 @@ REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
 EXCLUDED = "the ensemble excludes it"
 LATE = "it has not answered in time"
+UNASKED = "this site was too busy to ask it in time"
 LOOKING = (states.PREPARING, states.UPDATING)
 
 
@@ -352,8 +353,8 @@ def round_silent(request: BidRequest, did: str, why: str) -> None:
 
 
 def late_in(request: BidRequest) -> list[str]:
-    """Return the sites that were reached in a round, and have not answered in time. They have not refused."""
-    return [did for did, why in request.unanswered.items() if why.startswith(LATE)]
+    """Return the sites for which a round was too short. They have not refused."""
+    return [did for did, why in request.unanswered.items() if why.startswith((LATE, UNASKED))]
 
 
 def late_before(request: BidRequest) -> list[str]:
