@@ -6,6 +6,7 @@ from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
 from deployments.lifecycle.hook.views import hook_called
+from deployments.placement.pool.views import machine_invite, machines
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
 from node.backup.views import backups
@@ -23,6 +24,8 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("welcome/", first_run, name="first-run"),
     path("admin/", admin.site.urls),
     path("api/", include("dmsweb.api.urls")),
+    path("nodes/", machines, name="nodes"),
+    path("nodes/invite/", machine_invite, name="node-invite"),
     path("nodes/", include("node.urls")),
     path("deployments/", include("deployments.urls")),
     path("volumes/", include("deployments.storage.volume.urls")),

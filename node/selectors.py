@@ -75,7 +75,7 @@ def node_named(text: str) -> Node:
             "not_found",
             f"this site has no node {text[:200]!r}",
             status=404,
-            hint=f"its nodes are {names}; {DMS} get nodes shows them",
+            hint=f"its nodes are {names}; {DMS} machines shows them",
         )
     return node
 

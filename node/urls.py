@@ -7,11 +7,8 @@ from django.urls import path
 from node.capability import views as views_capability
 from node.firewall import views as views_firewall
 from node.machine import views
-from node.workers import views as views_workers
 
 urlpatterns = [
-    path("", views_workers.node_list, name="nodes"),
-    path("invite/", views_workers.node_invite, name="node-invite"),
     path("<uuid:pk>/", views.node_detail, name="node"),
     path("<uuid:pk>/samples/", views.node_samples, name="node-samples"),
     path("<uuid:pk>/onboard/", views.node_onboard, name="node-onboard"),

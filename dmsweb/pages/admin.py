@@ -7,18 +7,21 @@ from typing import Any
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
+from django.utils import timezone
 
 from capabilities.admin import TokenAdmin
 from capabilities.caller import identity_of
-from capabilities.models import Token
+from capabilities.models import Identity, Token
 from deployments.pages.listing import deployment_rows, light
 from deployments.rules import states
 from deployments.selectors import visible_to
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
 from node.actors.invocation import may
 from node.admin import invoke_told
+from node.machine.rules.hardware import HardwareFacts
 from node.pages.panel import in_panel
-from node.workers.views import node_rows
+from node.selectors import nodes_visible_to
+from node.workers.selectors import away_since, node_state
 
 REVOKE = "/dms/cap/revoke"
 SHOWN = 10
@@ -29,7 +32,7 @@ def overview(request: HttpRequest) -> dict[str, Any]:
     identity = identity_of(request)
     unfinished = visible_to(identity).filter(status__in=states.UNFINISHED).order_by("-created_at")
     return {
-        "nodes": node_rows(identity),
+        "nodes": _node_rows(identity),
         "rows": deployment_rows(list(light(unfinished)[:SHOWN])),
         "total": unfinished.count(),
     }
@@ -57,3 +60,20 @@ class GrantingTokenAdmin(TokenAdmin):
 
 admin.site.unregister(Token)
 admin.site.register(Token, GrantingTokenAdmin)
+
+
+def _node_rows(identity: Identity) -> list[dict[str, object]]:
+    """Return the site's nodes, each with its state, its hardware, and whether it is the host node."""
+    now = timezone.now()
+    nodes = list(nodes_visible_to(identity).select_related("onboarding", "identity").order_by("name"))
+    host = min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+    return [
+        {
+            "node": node,
+            "state": node_state(node, now),
+            "since": away_since(node, now),
+            "facts": HardwareFacts.parse(node.hardware),
+            "host": node is host,
+        }
+        for node in nodes
+    ]

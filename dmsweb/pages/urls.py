@@ -17,6 +17,7 @@ from dmsweb.proxy.views import open_name, open_port, publish_port, tls_allowed
 urlpatterns = [
     path("", views.overview, name="overview"),
     path("bar/", views.bar_state, name="bar"),
+    path("free/", views.home_free, name="home-free"),
     path("search/", search.search, name="search"),
     path("audit/", audit.audit, name="audit"),
     path("", include("dmsweb.accounts.login.urls")),

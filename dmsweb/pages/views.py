@@ -17,6 +17,8 @@ from deployments.models import Array, Deployment, LendingPause
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
 from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
+from deployments.placement.pool.messages import PoolRequest
+from deployments.placement.pool.views import pool_shown
 from deployments.remote.lending.behaviors import STATUS as LENDING
 from deployments.rules import states
 from deployments.selectors import latest_events, listed_for
@@ -24,19 +26,17 @@ from deployments.views import INFO, LIST, NEW
 from dmsweb.pages.context import bar, host_of
 from node.actors import invocation
 from node.machine.selectors import node_meters
-from node.peers.selectors.summary import summary
 from node.selectors import node_events_visible_to
 from node.workers.selectors import node_state
 
 SHOWN = 8
 ONBOARD = "/dms/node/onboarding/onboard"
-JOIN = "/dms/node/peers/join"
 
 
 @require_safe
 @login_required
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show Home: the person's deployments, the site's machine and the latest events."""
+    """Show Home: what is free, the person's deployments, the site's machine and the latest events."""
     identity = identity_of(request)
     node = host_of(request)
     may_list = invocation.may(identity, LIST)
@@ -71,14 +71,21 @@ def overview(request: HttpRequest) -> HttpResponse:
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],
-        "network": summary(identity),
+        "pool": pool_shown(request, PoolRequest(ask=False)),
         "lending_paused": invocation.may(identity, LENDING) and LendingPause.objects.exists(),
-        "may_join": invocation.may(identity, JOIN),
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,
         "may_deploy": invocation.may(identity, NEW),
     }
     return render(request, "pages/overview.html", context)
+
+
+@require_safe
+@login_required
+def home_free(request: HttpRequest) -> HttpResponse:
+    """Return the sums of the pool. Home fetches them apart, because other sites may be slow to answer."""
+    context = {"totals": pool_shown(request, PoolRequest()).totals, "node": host_of(request), "live": True}
+    return render(request, "node/pool_totals.html", context)
 
 
 def _rank(line: Row | ArrayLine) -> tuple[bool, datetime]:

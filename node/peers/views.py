@@ -29,6 +29,7 @@ from node.peers.selectors import topology
 from node.peers.selectors.messages import ROWS, messages_listing
 from node.peers.selectors.peers import ALL_STATES, listing, rows_of
 from node.peers.selectors.sightings import look
+from node.peers.selectors.summary import summary
 from node.peers.services.peers import own_addresses
 from node.selectors import (
     SEES_PEERS,
@@ -68,6 +69,7 @@ def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
         "guests": new_guests(),
         "sees": invocation.may(identity, SEES_PEERS),
         "network": listed.seen.network,
+        "summary": summary(identity),
         "invitations": list(invitations_visible_to(identity)[:20]),
         "may_invite": invocation.may(identity, INVITE),
         "may_join": invocation.may(identity, JOIN),
@@ -113,7 +115,7 @@ def peer_join(request: HttpRequest) -> HttpResponse:
             joined = invoke(request, JOIN, {"Link": link})
             clock = f" {joined['Clock']}: set the clocks." if joined.get("Clock") else ""
             messages.success(request, f"Joined {joined['Name'] or joined['DID']}.{clock}")
-            return redirect("peers")
+            return redirect(f"{reverse('nodes')}?ask")
     except Refusal as refusal:
         return _page(request, refusal.status, join_refusal=refusal, link=link)
     return render(request, "node/join.html", {"shown": shown, "link": link, "guests": new_guests()})

@@ -5,6 +5,7 @@ const BACKOFF_MS = [500, 1000, 2000, 4000, 8000, 15000];
 const SAID_AFTER_MS = 1500;
 const AGAIN_MS = 1000;
 const LEAVING_MS = 10000;
+const EVERY_MS = 15000;
 let socket = null;
 let failures = 0;
 let lostTimer = 0;
@@ -152,6 +153,10 @@ function connect() {
 }
 
 if (targets().length) connect();
+// Other sites announce no changes, so what shows their answers is fetched again and again (data-live-every).
+setInterval(() => {
+  if (!document.hidden) document.querySelectorAll("[data-live-every]").forEach((part) => refresh(addressOf(part)));
+}, EVERY_MS);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && socket?.readyState === WebSocket.OPEN) changed(allGroups());
 });

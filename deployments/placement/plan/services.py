@@ -126,7 +126,9 @@ def previews(
     if peers:
         providers = Providers(requested.contracts)
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
-            for peer, answers, why in pool.map(functools.partial(_asked, send, requested), peers, members):
+            for peer, answers, why in pool.map(
+                functools.partial(answers_of, send, requested), peers, members
+            ):
                 barred = [_barred(providers, requested, peer, one) for one in answers]
                 reasons += _taken(
                     peer, [one for one, no in zip(answers, barred, strict=True) if not no], priced
@@ -136,9 +138,10 @@ def previews(
     return priced, reasons + silent_lines(silent)
 
 
-def _asked(
+def answers_of(
     send: Send, requested: Requested, peer: Peer, predecessors: Mapping[str, object]
 ) -> tuple[Peer, list[Answer], str]:
+    """Ask a site for bids that bind nobody, in a thread. Return the site with its answers, or with why it has none."""
     # A site finds the instances of a deployment by its id.
     key = requested.claimant.holder.deployment_id or NOBODY
     document = requested.document(key, 0) | {"Plan": True, **predecessors}

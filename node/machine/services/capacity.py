@@ -28,11 +28,12 @@ GPUS_OPEN_MAX = 64
 @dataclass(frozen=True, slots=True)
 class Spare:
     """The resources that a node can still promise, and its ports. `whole`: what its ledger has free, regardless of
-    the queue and of other programs on the machine."""
+    the queue and of other programs on the machine. `offered`: all that its owner offers."""
 
     free: Resources = Resources()
     ports: int = 0
     whole: Resources = Resources()
+    offered: Resources = Resources()
 
 
 class Fitting:
@@ -89,9 +90,9 @@ class Fitting:
         Taken demands do not count."""
         if not self._onboarded:
             return Spare()
-        whole = self._plain[0].free
+        whole, offered = self._plain[0].free, self._plain[0].onboarded
         if self._closed:
-            return Spare(whole=whole)
+            return Spare(whole=whole, offered=offered)
         free, there = self._free[0].free, self._free[1]
         least = {
             unit: getattr(free, unit)
@@ -99,7 +100,7 @@ class Fitting:
             else min(getattr(free, unit), real)
             for unit in UNITS
         }
-        return Spare(Resources(**least), self._ports(own)[1], whole)
+        return Spare(Resources(**least), self._ports(own)[1], whole, offered)
 
     def lacks(
         self,

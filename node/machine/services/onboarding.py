@@ -110,7 +110,7 @@ def offboard(call: Call) -> None:
                         "running",
                         f"{public_id(line.allocation_id)} is {line.state}",
                         public_id(line.allocation_id),
-                        hint=f"{DMS} shutdown {line.deployment_id}",
+                        hint=f"{DMS} stop {line.deployment_id}",
                     )
                     for line in lines
                 ),

@@ -78,6 +78,8 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Ignored", "circle-dashed", "grey", ()),
     # Machines, and what they hold.
     ("Ready", "circle-check", "green", ()),
+    ("Full", "clock", "orange", ()),
+    ("Takes no work", "circle-dashed", "grey", ("declines",)),
     ("Lending", "circle-check", "green", ()),
     ("Not offered", "circle-dashed", "grey", ("not onboarded",)),
     ("Draining", "alert-triangle", "orange", ()),

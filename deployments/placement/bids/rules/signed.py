@@ -12,7 +12,7 @@ import binascii
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from capabilities.key.rules.keys import PrivateKey, PublicKey
 from capabilities.rules import gojson
@@ -25,6 +25,16 @@ TERMS_PREFIX: Final = b"dms-bid-terms-"
 REFUSAL_PREFIX: Final = b"dms-bid-refusal-"
 # Limit for the entries of `Free`; each named port is one.
 UNITS_MAX: Final = 2_000
+GPU_KINDS_MAX: Final = 16
+
+
+class GpuKind(NamedTuple):
+    """The GPUs of one kind that a node offers: the memory of each, how many are wholly free, and how many there are."""
+
+    name: str
+    vram_bytes: int
+    free: int
+    offered: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +54,7 @@ class Terms:
     `default_rights`: containers get Docker's default rights there, and not the tight set.
     `router`: a digest of the engine on which the node runs the routers of private networks.
     `contract`: the DID of the contract whose price it has.
+    `gpus`: the GPUs that the node offers.
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
@@ -60,6 +71,7 @@ class Terms:
     default_rights: bool = False
     router: str = ""
     contract: str = ""
+    gpus: tuple[GpuKind, ...] = ()
 
     def document(self) -> dict[str, Any]:
         """Return the terms as JSON, with numbers as text, so that all sites sign the same bytes."""
@@ -69,6 +81,7 @@ class Terms:
             "DefaultRights": self.default_rights,
             "Router": self.router,
             "Contract": self.contract,
+            "GPUs": [list(map(str, kind)) for kind in self.gpus],
         }
         return {
             "Price": dict(self.price),
@@ -105,6 +118,7 @@ class Terms:
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
             contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
+            gpus=tuple(map(_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX])),
         )
 
 
@@ -266,6 +280,11 @@ def _amounts(body: Any) -> dict[str, int]:
     if any(not 0 <= count < 1 << 63 for count in found.values()):
         raise ValueError(f"{body!r} is out of range")
     return found
+
+
+def _gpu_kind(listed: Sequence[str]) -> GpuKind:
+    name, *numbers = listed
+    return GpuKind(str(name).replace("\x00", "")[:80], *_amounts(dict(enumerate(numbers))).values())
 
 
 def _text(value: float | None) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -17,7 +18,7 @@ from deployments.billing.cost.rules.tariff import hour_under
 from deployments.lifecycle.rights.rules import Rights
 from deployments.models import Contract
 from deployments.placement.bids.rules.request import RequestedNode
-from deployments.placement.bids.rules.signed import Terms, bid_sign, refusal_sign
+from deployments.placement.bids.rules.signed import GpuKind, Terms, bid_sign, refusal_sign
 from deployments.placement.bids.services.locks import lock_s
 from deployments.rules.reasons import Line
 from deployments.spec.ensemble.workload.machine import KVM
@@ -67,6 +68,7 @@ class Bidder:
         self._speed = _speed(node)
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
+        self._gpus = gpu_kinds(spare)
         self._host = host
         self._rights = rights
 
@@ -101,6 +103,7 @@ class Bidder:
             guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
             default_rights=self._rights.are_default,
             router=self.node.router_engine,
+            gpus=self._gpus,
         )
 
     def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:
@@ -121,6 +124,13 @@ class Bidder:
 def _guests(node: Node) -> str:
     """Return how the node runs virtual machines."""
     return KVM if KVM in (node.executors.get("vm", {}).get("platforms") or ()) else "emulated"
+
+
+def gpu_kinds(spare: Spare) -> tuple[GpuKind, ...]:
+    """Return the GPUs that a node offers, by kind. One of which somebody holds a portion is not free."""
+    offered = Counter((gpu.kind, gpu.vram_bytes) for gpu in spare.offered.gpus)
+    free = Counter((gpu.kind, gpu.vram_bytes) for gpu in spare.offered.gpus if gpu in spare.whole.gpus)
+    return tuple(GpuKind(*kind, free[kind], count) for kind, count in offered.items())
 
 
 def in_units(amount: Resources) -> dict[str, int]:

@@ -1,0 +1,95 @@
+"""The request for the machines of the pool, and its response."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from pydantic import Field
+
+from node.actors.rules.message import Message
+from node.machine.rules.quantities import GIB
+
+
+class PoolGpus(Message):
+    """The GPUs of one kind on a machine."""
+
+    name: str = Field(alias="Name")
+    vram_bytes: int = Field(alias="VRAMBytes", description="The memory of each.")
+    free: int = Field(alias="Free", description="Those of which nobody holds any part.")
+    offered: int = Field(alias="Offered")
+
+
+class PoolMachine(Message):
+    """A machine with its room. A lent one tells only what its bids tell, so it has no totals."""
+
+    name: str = Field(alias="Name")
+    peer_id: str = Field(alias="PeerID", description="An ensemble names it so, as `peer`.")
+    node_id: str = Field("", alias="NodeID", description="Its id, if it is a machine of this site.")
+    state: str = Field(alias="State", description="ready, full, declines, or the state of a node.")
+    why: str = Field("", alias="Why", description="Why it takes no work now.")
+    location: str = Field("", alias="Location")
+    centicores_free: int | None = Field(None, alias="CenticoresFree")
+    centicores: int | None = Field(None, alias="Centicores")
+    memory_free_bytes: int | None = Field(None, alias="MemoryFreeBytes")
+    memory_bytes: int | None = Field(None, alias="MemoryBytes")
+    gpus: list[PoolGpus] = Field(default_factory=list, alias="GPUs")
+    price: str = Field("", alias="Price", description="Its rates for an hour, in words; empty: no charge.")
+
+    @property
+    def gpus_free(self) -> int:
+        """The number of its free GPUs."""
+        return sum(kind.free for kind in self.gpus)
+
+
+class PoolSite(Message):
+    """A site with its machines, as its last answer showed them."""
+
+    name: str = Field(alias="Name")
+    did: str = Field("", alias="DID", description="Empty for this site.")
+    answered_at: datetime | None = Field(None, alias="AnsweredAt", description="Absent: it has not yet.")
+    current: bool = Field(True, alias="Current", description="False: the answer is old, and counts nowhere.")
+    why: str = Field("", alias="Why", description="Why it has not answered the last question.")
+    machines: list[PoolMachine] = Field(default_factory=list, alias="Machines")
+
+
+class PoolTotals(Message):
+    """The room on all machines that take work, whatever the request has left out."""
+
+    gpus_free: int = Field(alias="GPUsFree")
+    gpus: int = Field(alias="GPUs")
+    centicores_free: int = Field(alias="CenticoresFree")
+    centicores_most: int = Field(alias="CenticoresMost", description="The most on one machine.")
+    memory_free_bytes: int = Field(alias="MemoryFreeBytes")
+    memory_most_bytes: int = Field(alias="MemoryMostBytes", description="The most on one machine.")
+
+
+class PoolRequest(Message):
+    """The machines to list. Without a member, all."""
+
+    gpu: bool = Field(False, alias="GPU", description="Only those with a free GPU.")
+    no_charge: bool = Field(False, alias="NoCharge", description="Only those that cost nothing.")
+    cores: float = Field(0, alias="Cores", ge=0, le=1e6, description="Only those with so many free cores.")
+    memory_gib: float = Field(0, alias="MemoryGiB", ge=0, le=1e9, description="And so much free memory.")
+    ask: bool = Field(True, alias="Ask", description="False: wait for no site, and take its last answer.")
+
+    @property
+    def filters(self) -> bool:
+        """Whether it may leave machines out."""
+        return bool(self.gpu or self.no_charge or self.cores or self.memory_gib)
+
+    def wants(self, machine: PoolMachine) -> bool:
+        """Say whether a machine belongs on the list."""
+        return (
+            (not self.gpu or machine.gpus_free > 0)
+            and not (self.no_charge and (machine.price or machine.centicores_free is None))
+            and (machine.centicores_free or 0) >= self.cores * 100
+            and (machine.memory_free_bytes or 0) >= self.memory_gib * GIB
+        )
+
+
+class PoolResponse(Message):
+    """This site first, then those that lend to it."""
+
+    sites: list[PoolSite] = Field(alias="Sites")
+    totals: PoolTotals = Field(alias="Totals")
+    own_only: str = Field("", alias="OwnOnly", description="Why the caller's work uses no lent machine.")

@@ -1,0 +1,69 @@
+"""Reads the pool: the room on this site's machines, and the sums over all sites."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.placement.bids.services.bid_terms import gpu_kinds
+from deployments.placement.pool.messages import (
+    PoolGpus,
+    PoolMachine,
+    PoolRequest,
+    PoolResponse,
+    PoolSite,
+    PoolTotals,
+)
+from node.machine.services.capacity import Fitting
+from node.models import Node
+from node.selectors import nodes_visible_to, own_site_name
+from node.workers.selectors import node_state
+
+
+def pool_of(
+    identity: Identity, request: PoolRequest, lenders: Sequence[PoolSite] = (), own_only: str = ""
+) -> PoolResponse:
+    """Return this site's machines and those of the `lenders`, as far as the request wants them."""
+    now = timezone.now()
+    nodes = nodes_visible_to(identity).select_related("onboarding").order_by("name")
+    sites = [PoolSite(name=own_site_name(), machines=[_own(node, now) for node in nodes]), *lenders]
+    totals = _totals(sites)
+    if request.filters:
+        for site in sites:
+            site.machines = list(filter(request.wants, site.machines))
+        sites = [site for site in sites if site.machines]
+    return PoolResponse(sites=sites, totals=totals, own_only=own_only)
+
+
+def _own(node: Node, now: datetime) -> PoolMachine:
+    machine = PoolMachine(
+        name=node.name, peer_id=node.peer_id, node_id=str(node.pk), state=node_state(node, now)
+    )
+    if hasattr(node, "onboarding"):
+        spare = Fitting(node).spare()
+        machine.centicores_free, machine.centicores = spare.free.cpu_centicores, spare.offered.cpu_centicores
+        machine.memory_free_bytes, machine.memory_bytes = spare.free.ram_bytes, spare.offered.ram_bytes
+        machine.gpus = [PoolGpus(**kind._asdict()) for kind in gpu_kinds(spare)]
+        if machine.state == "ready" and not (spare.free.cpu_centicores and spare.free.ram_bytes):
+            machine.state = "full"
+    return machine
+
+
+def _totals(sites: Sequence[PoolSite]) -> PoolTotals:
+    present = [
+        one for site in sites if site.current for one in site.machines if one.state in ("ready", "full")
+    ]
+    ready = [one for one in present if one.state == "ready"]
+    cores = [one.centicores_free or 0 for one in ready]
+    memory = [one.memory_free_bytes or 0 for one in ready]
+    return PoolTotals(
+        gpus_free=sum(one.gpus_free for one in ready),
+        gpus=sum(kind.offered for one in present for kind in one.gpus),
+        centicores_free=sum(cores),
+        centicores_most=max(cores, default=0),
+        memory_free_bytes=sum(memory),
+        memory_most_bytes=max(memory, default=0),
+    )

@@ -1,0 +1,83 @@
+"""The page "Machines": the pool, and the command that adds a machine to this site."""
+
+from __future__ import annotations
+
+from django import forms
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_http_methods, require_safe
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from capabilities.services import is_root
+from deployments.placement.pool.behaviors import POOL
+from deployments.placement.pool.messages import PoolRequest, PoolResponse
+from deployments.placement.pool.selectors import pool_of
+from node.actors.invocation import may
+from node.pages.requests import invoke, response_of
+from node.peers.services.peers import own_addresses
+from node.site.rules import invitation_warnings, only_here
+
+INVITE = "/dms/node/workers/invite"
+
+
+class Filters(forms.Form):
+    """The query of the page. A value that cannot be read filters nothing."""
+
+    gpu = forms.BooleanField(required=False)
+    no_charge = forms.BooleanField(required=False)
+    cores = forms.FloatField(required=False, min_value=0, max_value=1e6)
+    memory_gib = forms.FloatField(required=False, min_value=0, max_value=1e9)
+
+
+def pool_shown(request: HttpRequest, asked: PoolRequest) -> PoolResponse:
+    """Return the pool. Whoever may not plan sees only this site's machines."""
+    if not may(identity := identity_of(request), POOL):
+        return pool_of(identity, asked)
+    pool = response_of(request, POOL, asked.wire())
+    assert isinstance(pool, PoolResponse)
+    return pool
+
+
+@require_safe
+@login_required
+def machines(request: HttpRequest) -> HttpResponse:
+    """Show the pool."""
+    return _page(request)
+
+
+def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpResponse:
+    (filters := Filters(request.GET)).is_valid()
+    # The page comes at once with the last answers. Its live updates wait for new ones.
+    asks = "X-Live" in request.headers or "ask" in request.GET
+    asked = PoolRequest.model_validate({**filters.cleaned_data, "ask": asks})
+    pool = pool_shown(request, asked)
+    lenders = [site for site in pool.sites if site.did]
+    context = {
+        "pool": pool,
+        "asked": asked,
+        "own": [one for site in pool.sites if not site.did for one in site.machines],
+        "lenders": lenders,
+        "lent": sum(len(site.machines) for site in lenders),
+        "may_invite": is_root(identity_of(request)),
+    }
+    return render(request, "node/list.html", context | more, status=status)
+
+
+@never_cache
+@login_required
+@require_http_methods(["GET", "POST"])
+def machine_invite(request: HttpRequest) -> HttpResponse:
+    """Create the command for another machine, and show it this one time."""
+    if request.method != "POST":
+        return _page(request)
+    name = request.POST.get("node", "").strip()
+    try:
+        made, addresses = invoke(request, INVITE, {"Node": name}), own_addresses()
+        # The page has its own words for this warning, with a link.
+        made["Warnings"] = [text for text in made["Warnings"] if text not in invitation_warnings(addresses)]
+        return _page(request, made=made, made_for=name, only_here=only_here(addresses))
+    except Refusal as refusal:
+        return _page(request, refusal.status, invite_refusal=refusal, made_for=name)

@@ -1,0 +1,70 @@
+"""`machines`: lists the pool, as the page Machines does."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from capabilities.rules.product import DMS
+from dmsweb.cli.common.listing import age
+from dmsweb.cli.common.options import Finite
+from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common.session import Session, verb
+from node.pages.rules.formats import cores, gib
+from node.pages.rules.states import word_of
+
+HEADERS = (
+    "machine",
+    "owner",
+    "state",
+    "free gpus",
+    "free cores",
+    "free GiB",
+    "answered",
+    "price for an hour",
+)
+
+
+@verb("list", help="List your own and lent machines, with their free room and prices.")
+@click.option("--gpu", is_flag=True, help="Only machines with a free GPU.")
+@click.option("--no-charge", is_flag=True, help="Only machines that cost nothing.")
+@click.option("--cores", "least", type=Finite(0), default=0, help="Only machines with so many free cores.")
+@click.option("--memory", type=Finite(0), default=0, metavar="GIB", help="And with so much free memory.")
+def machines(session: Session, gpu: bool, no_charge: bool, least: float, memory: float) -> None:
+    """Invoke /dms/node/deployment/plan/machines."""
+    asked = {"GPU": gpu, "NoCharge": no_charge, "Cores": least, "MemoryGiB": memory}
+    answer = session.call("/dms/node/deployment/plan/machines", asked)
+
+    def people(out: Output) -> None:
+        listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
+        out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), [[one["Why"]] for _, one in listed])
+        for site in answer["Sites"]:
+            if site["Why"]:
+                out.line(f"{site['Name']} does not answer: {site['Why']}")
+        if answer["OwnOnly"]:
+            out.line(f"no lent machine is listed: {answer['OwnOnly']}")
+        elif len(answer["Sites"]) == 1 and not any(asked.values()):
+            out.line(f"no other site lends to this one; {DMS} invite --pool invites one")
+
+    session.show(answer, people)
+
+
+def _cells(site: Mapping[str, Any], machine: Mapping[str, Any]) -> list[str]:
+    told = "CenticoresFree" in machine
+    gpus = (f"{one['Free']} of {one['Offered']} {one['Name']}" for one in machine["GPUs"])
+    return [
+        machine["Name"],
+        site["Name"] if site["DID"] else "your site",
+        word_of(machine["State"] if site["Current"] else "not answering"),
+        ", ".join(gpus),
+        _of(cores(machine["CenticoresFree"]), cores(machine.get("Centicores") or 0)) if told else "",
+        _of(gib(machine["MemoryFreeBytes"]), gib(machine.get("MemoryBytes") or 0)) if told else "",
+        f"{age(site['AnsweredAt'])} ago" if "AnsweredAt" in site else "",
+        machine["Price"] or ("no charge" if told else ""),
+    ]
+
+
+def _of(free: str, offered: str) -> str:
+    return free if offered == "0" else f"{free} of {offered}"

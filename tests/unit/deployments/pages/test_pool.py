@@ -1,0 +1,87 @@
+"""Machines lists own and lent machines, and shows no old answer as a fact."""
+
+from __future__ import annotations
+
+import pytest
+from django.core.cache import cache
+from django.test import Client
+
+from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment
+from deployments.placement.bids.rules.signed import GpuKind, Terms
+from deployments.placement.bids.services.bid_terms import gpu_kinds
+from deployments.placement.pool import lent
+from deployments.spec.ensemble import parse
+from dmsweb.accounts.services import user_create
+from node.machine.rules.resources import Gpu, Resources
+from node.machine.services.capacity import Spare
+from tests.unit.deployments.played_site import CHANGING
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+LIVE = {"X-Live": "1"}
+
+
+@pytest.fixture
+def release():
+    return CHANGING
+
+
+@pytest.fixture
+def browser(there):
+    there.price = "0.30"
+    client = Client()
+    client.force_login(user_create("bob", "correct horse battery"))
+    cache.clear()
+    yield client
+    cache.clear()
+
+
+def sites(browser, query="", **more):
+    return browser.get(f"/nodes/{query}", **more).context["pool"].sites
+
+
+def test_the_page_waits_for_no_site_and_its_live_update_asks_once(browser, there):
+    _, other = sites(browser)
+    assert (other.current, other.machines, there.told) == (False, [], [])
+    for _ in range(3):
+        page = browser.get("/nodes/", headers=LIVE)
+    (machine,) = page.context["pool"].sites[1].machines
+    assert (machine.peer_id, machine.state, machine.price) == (there.peer_id, "ready", "0.3 EUR")
+    assert there.told == ["request"]
+    assert f"/deployments/new/?on={there.peer_id}" in page.text
+
+
+def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser, there, monkeypatch):
+    def silent(*_):
+        raise Refusal("no_answer", "it is switched off")
+
+    sites(browser, "?ask")
+    cache.delete(f"pool-asked:{there.other.did}")
+    monkeypatch.setattr(lent, "bids_from", silent)
+    page = browser.get("/nodes/?ask")
+    other = page.context["pool"].sites[1]
+    assert (other.current, other.why, len(other.machines)) == (False, "it is switched off", 1)
+    assert "Figures of" in page.text and f"?on={there.peer_id}" not in page.text
+
+
+def test_filters_leave_machines_out_and_nonsense_filters_nothing(browser):
+    assert [bool(site.did) for site in sites(browser, "?ask&no_charge=1")] == [False]
+    assert sites(browser, "?gpu=1") == sites(browser, "?cores=9999") == []
+    assert len(sites(browser, "?cores=many")) == 2
+
+
+def test_deploy_here_holds_for_a_form_and_for_a_compose_file(browser, there):
+    assert browser.get(f"/deployments/new/?template=jupyterlab&on={there.peer_id}").context["asked"].pinned
+    form = {"source": "services: {web: {image: nginx}}", "on": there.peer_id, "accept": there.other.did}
+    assert browser.post("/deployments/new/", form).status_code == 302
+    assert [node.peer for node in parse(Deployment.objects.get().source).required().nodes.values()] == [
+        there.peer_id
+    ]
+
+
+def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
+    whole, half = (Gpu(1, "NVIDIA", "L4", vram_bytes=size) for size in (24, 12))
+    idle = Gpu(0, "NVIDIA", "L4", vram_bytes=24)
+    kinds = gpu_kinds(Spare(whole=Resources(gpus=(idle, half)), offered=Resources(gpus=(idle, whole))))
+    assert kinds == (GpuKind("NVIDIA L4", 24, free=1, offered=2),)
+    assert Terms.parse(Terms(gpus=kinds).document()).gpus == kinds
