@@ -257,8 +257,8 @@ class DeploymentPage:
 
     @property
     def costs_money(self) -> bool:
-        """Whether a part of it has a price above zero."""
-        return any(money.amount for money in self.total.amounts)
+        """Whether a part of it has a price above zero. The machines of this site cost its people nothing."""
+        return any(row.node.site for row in self.instances) and any(one.amount for one in self.total.amounts)
 
     @cached_property
     def instances(self) -> list[Allocation]:

@@ -8,7 +8,7 @@ from http import HTTPStatus
 
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
-from django.shortcuts import redirect, render
+from django.shortcuts import render
 from django.urls import reverse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
@@ -21,6 +21,7 @@ from dmsweb.site.forms import SECTIONS, FirstForm, Section
 from dmsweb.site.trials import Finding
 from node.machine.forms import OnboardForm
 from node.machine.views import ONBOARD
+from node.models import Node
 from node.pages.requests import demand, invoke, response_of
 from node.selectors import host_node
 from node.site.rules import only_here
@@ -62,22 +63,20 @@ def first_run(request: HttpRequest) -> HttpResponse:
     """Ask for the site's name and address, and offer the machine. No other page waits for this one."""
     demand(request, GET, SET)
     node = host_node()
-    offer = OnboardForm(request.POST if request.POST.get("section") == "offer" else None, node=node)
-    if offer.is_valid():
+    (card,), present = _cards(request, [FirstForm])
+    offer = OnboardForm(request.POST if request.POST.get("offers") else None, node=node)
+    if not card.form.errors and offer.is_valid():
         try:
             invoke(request, ONBOARD, offer.payload(), node=node)
         except Refusal as refusal:
             offer.refuse(refusal)
-        else:
-            return redirect(f"{reverse('first-run')}#next")
-    (card,), present = _cards(request, [FirstForm])
+        node = Node.objects.get(pk=node.pk)
     address, here = site_address(), request.build_absolute_uri("/").removesuffix("/")
     if not address and not card.finding and not only_here([here]):
         card.form.initial["address"] = here
     context = {
         "card": card,
         "name": present.name,
-        "has_address": bool(address),
         "offer": offer,
         "offered": getattr(node, "onboarding", None),
         "node": node,

@@ -36,6 +36,14 @@ function showUnknown() {
   part("summary-fit")?.setAttribute("class", "verdict verdict-grey");
 }
 
+// While the answer is being asked again, the old one is dimmed, and nothing is deployed on the strength of it.
+function showAsking(isAsking) {
+  form.classList.toggle("asking", isAsking);
+  if (isAsking) part("summary").setAttribute("aria-busy", "true");
+  else part("summary").removeAttribute("aria-busy");
+  if (part("deploy")) part("deploy").disabled = isAsking;
+}
+
 function askIn(ms) {
   clearTimeout(timer);
   timer = setTimeout(ask, ms);
@@ -45,6 +53,7 @@ function askIn(ms) {
 async function ask() {
   if (asking || document.hidden) return;
   asking = true;
+  showAsking(true);
   const asked = changes;
   const body = new FormData(form);
   body.delete("secret-value");
@@ -55,19 +64,31 @@ async function ask() {
   if (asked !== changes) { askIn(PAUSE_MS); return; }
   if (html) show(html);
   else showUnknown();
-  part("summary").removeAttribute("aria-busy");
+  showAsking(false);
   if (!html || "pending" in part("summary").dataset) askIn(AGAIN_MS);
 }
 
 form.addEventListener("input", ({ target }) => {
-  if (target.closest(".secret-new, .templates, #repository")) return;
+  if (target.closest(".secret-new, .templates, #repository, #address, #compose-file")) return;
   // A custom size begins with the amounts of the one before.
   for (const [name, value] of Object.entries(JSON.parse(target.dataset.size || "{}"))) {
     if (part(`field-${name}`)) part(`field-${name}`).value = value;
   }
   changes += 1;
-  part("summary").setAttribute("aria-busy", "true");
+  showAsking(true);
   askIn(PAUSE_MS);
+});
+
+function fill(field, value) {
+  field.value = value;
+  field.dispatchEvent(new Event("input", { bubbles: true }));
+}
+
+for (const preset of form.querySelectorAll("[data-when]")) {
+  preset.addEventListener("click", () => fill(part("when"), preset.dataset.when));
+}
+part("compose-file")?.addEventListener("change", async ({ target }) => {
+  if (target.files.length) fill(part("source"), await target.files[0].text());
 });
 
 // Enter after the name of a new secret must not deploy.
@@ -78,7 +99,10 @@ part("secret-name")?.addEventListener("keydown", (event) => {
 });
 
 // A double click deploys once.
-form.addEventListener("submit", ({ submitter }) => {
+form.addEventListener("submit", (event) => {
+  const { submitter } = event;
+  // Enter in a field means Deploy, too.
+  if (form.classList.contains("asking") && !submitter?.name) { event.preventDefault(); return; }
   clearTimeout(timer);
   if (submitter) setTimeout(() => { submitter.disabled = true; });
 });

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import Any
 
 from django import forms
@@ -11,6 +12,7 @@ from django.http import QueryDict
 from deployments.pages.rules.settings import entries_of, settings_in, with_settings
 from deployments.spec.ensemble.limits import shell_words
 from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
 
 SERVICES = "service"
 _LOOK = {"class": "form-control", "autocomplete": "off", "spellcheck": "false"}
@@ -20,6 +22,13 @@ def _text(label: str, widget: forms.Widget | None = None) -> forms.CharField:
     return forms.CharField(
         label=label, required=False, show_hidden_initial=True, widget=widget or forms.TextInput(_LOOK)
     )
+
+
+def _checked(texts: list[str], read: Callable[[str], object]) -> list[str]:
+    try:
+        return [text for text in texts if text and read(text)]
+    except Unclear as fault:
+        raise forms.ValidationError(f"{str(fault)[-160:]}.") from None
 
 
 class ServiceForm(forms.Form):
@@ -41,6 +50,10 @@ class ServiceForm(forms.Form):
     disk = _text("Disk")
     variables = _text(
         "Variables", forms.Textarea({**_LOOK, "class": "form-control mono", "rows": 3, "wrap": "off"})
+    )
+    ports = _text("Public ports", forms.TextInput({**_LOOK, "class": "form-control mono"}))
+    volumes = _text(
+        "Volumes", forms.Textarea({**_LOOK, "class": "form-control mono", "rows": 2, "wrap": "off"})
     )
 
     def __init__(
@@ -69,6 +82,14 @@ class ServiceForm(forms.Form):
             raise forms.ValidationError(
                 f"{str(fault)[:60]!r} is no variable: write NAME=value, one a line."
             ) from None
+
+    def clean_ports(self) -> list[str]:
+        """Return the ports of the field."""
+        return _checked(self.cleaned_data["ports"].replace(",", " ").split(), partial(port_of, allocation=""))
+
+    def clean_volumes(self) -> list[str]:
+        """Return the volumes of the field."""
+        return _checked([line.strip() for line in self.cleaned_data["volumes"].splitlines()], volume_of)
 
     def clean(self) -> dict[str, Any]:
         """Refuse a field that was emptied, unless its value is a list."""

@@ -212,12 +212,16 @@ def _editor(
     forms: list[ServiceForm] | None = None,
     refusal: Refusal | None = None,
 ) -> HttpResponse:
+    shown = forms_for(draft.text) if forms is None else forms
+    # The card of a service leads to its form alone.
+    only = [form for form in shown if form.service == request.POST.get("only", request.GET.get("only"))]
     context = {
         "it": deployment,
         "head": Head(request, deployment, "change", alone=True),
         "draft": draft,
         "source": draft.text,
-        "forms": forms_for(draft.text) if forms is None else forms,
+        "forms": only or shown,
+        "only": only[0].service if only else "",
         "refusal": refusal,
         "problems": problems_of(draft.text, refusal) if refusal else [],
         "lacking": lacking_in_text(request, draft.text, deployment.owner)

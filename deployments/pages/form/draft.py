@@ -13,7 +13,10 @@ from django.conf import settings
 from django.http import QueryDict
 
 from capabilities.rules.refusal import Refusal
+from deployments.pages.editor import converted
 from deployments.pages.form import rules
+from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.text.editing import data_of, top_of, with_values
 from deployments.spec.template.library import FIRST, OWN, templates
 from deployments.spec.template.rules import FOLDER, Kind, Template, fill, read
 
@@ -28,13 +31,17 @@ def offered() -> dict[str, Template]:
 
 @dataclass(frozen=True)
 class Draft:
-    """The state of the page. With a `text`, that counts, and the fields only wait for somebody to return to them."""
+    """The state of the page. With a `text`, that counts, and the fields only wait for somebody to return to them.
+
+    `machine` is the peer id of the machine on which all of a text shall run.
+    """
 
     template: Template
     values: Mapping[str, str] = field(default_factory=dict)
     size: str = rules.CUSTOM
     secrets: tuple[str, ...] = ()
     text: str | None = None
+    machine: str = ""
 
     @property
     def mode(self) -> str:
@@ -59,10 +66,29 @@ class Draft:
         """Return the text to deploy. Raise Refusal `invalid_value`, which names the field."""
         if self.text is not None:
             return self.text
-        values = dict(self.values)
+        values = rules.completed(self.values) if self.template.name == FIRST else dict(self.values)
         if name := rules.first_of(self.template, Kind.VARIABLES):
             values[name] = rules.with_secrets(values[name], self.secrets)
         return fill(self.template, values)
+
+    def ensemble(self) -> str:
+        """Return the source as an ensemble, on the chosen machine. Raise Refusal."""
+        text = converted(self.source())
+        if self.text is None or not self.machine or (written := parse(text).written) is None:
+            return text
+        root, _ = top_of(data_of(text))
+        return with_values(text, {(*root, "nodes", name, "peer"): self.machine for name in written.nodes})
+
+    def on(self, peer_id: str) -> Draft:
+        """Return the draft for one machine."""
+        where = rules.first_of(self.template, Kind.NODE)
+        return replace(self.changed({where: peer_id}) if where else self, machine=peer_id)
+
+    @property
+    def unfilled(self) -> bool:
+        """Whether its only fault is that a field is still empty."""
+        name = self.fault.members.get("field", "") if self.fault else ""
+        return bool(name) and not self.values.get(name, "").strip()
 
     def changed(self, values: Mapping[str, str]) -> Draft:
         """Return the draft with other values in some fields."""
@@ -111,10 +137,10 @@ def posted(data: QueryDict) -> Draft:
     if template is None:
         if text is None:
             raise Refusal("not_found", f"the site no longer has the template {name[:60]!r}", status=404)
-        return replace(begun(), text=text)
+        return replace(begun(), text=text, machine=data.get("on", ""))
     values = {key: data.get(PREFIX + key, "") for key in (*template.defaults, FOLDER)}
     size = next((one for one in rules.sizes_of(template) if one.key == data.get("size")), None)
     if size:
         values |= rules.amounts_in(template, size)
     secrets = tuple(dict.fromkeys(data.getlist("secret")))
-    return Draft(template, values, size.key if size else rules.CUSTOM, secrets, text)
+    return Draft(template, values, size.key if size else rules.CUSTOM, secrets, text, data.get("on", ""))

@@ -6,6 +6,7 @@ import re
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import urlencode
 
 from django.http import HttpRequest
 from django.utils import timezone
@@ -20,14 +21,14 @@ from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
 from deployments.pages.form.draft import FORM, Draft, offered
 from deployments.pages.form.many import ARRAY_NEW, Many
-from deployments.pages.form.places import SizeOffer
+from deployments.pages.form.places import SizeOffer, machine_name
 from deployments.pages.form.summary import Options, Planner
 from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.keywords import keywords
 from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
 from deployments.spec.template.library import FIRST
-from deployments.spec.template.rules import MORE, Field, Kind, Template
+from deployments.spec.template.rules import FOLDER, MORE, Field, Kind, Template
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import names_there
 from node.actors.invocation import may
@@ -51,7 +52,9 @@ ICONS: Final = {
     "minio": "archive",
     "static-site": "world",
 }
-TILES: Final = 4
+# The first template, and one app. Between them stand the compose file and the Git address.
+TILES: Final = 2
+ROWS_OPEN: Final = 6
 # Fields about files come after those about what runs and where.
 OF_FILES: Final = (Kind.PATHS, Kind.MOUNTS, Kind.VOLUME, Kind.SECRET)
 
@@ -95,7 +98,7 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
     context |= _foreseen(options)
     with suppress(Refusal):
         words = options.words if options.when else [*options.words, "--wait"]
-        context["command"] = rules.command_for(converted(draft.source()), words)
+        context["command"] = rules.command_for(draft.ensemble(), words)
     if not may(identity, PLAN):
         return context
     planner = Planner(identity, options, RecentBids(asks=asks))
@@ -147,11 +150,14 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "may_schedule": may(identity, SCHEDULE_SET),
         "scheduling": bool(options.when) or has_schedule(draft.text or ""),
         "choices": CHOICES,
+        "start": request.POST.get("start", request.GET.get("start", "")),
+        "and_on": f"&{urlencode({'on': on})}" if (on := draft.pinned or draft.machine) else "",
     }
     if draft.mode == FORM:
-        context |= _rows(draft) | {"volumes": sorted(names_there(identity))}
+        context |= _rows(draft, sent=request.method == "POST") | {"volumes": sorted(names_there(identity))}
     else:
         context |= {"source": draft.text, "examples": examples(), "keywords": keywords()}
+        context["machine_name"] = draft.machine and machine_name(draft.machine)
     return context | answers(request, draft, options, asks=asks)
 
 
@@ -165,8 +171,9 @@ def _tiles(draft: Draft) -> list[Tile]:
     return [Tile(one, ICONS.get(one.name, "box")) for one in found]
 
 
-def _rows(draft: Draft) -> dict[str, object]:
-    template, fault = draft.template, draft.fault
+def _rows(draft: Draft, *, sent: bool) -> dict[str, object]:
+    """Return the fields in groups. An empty one is no fault until the form was `sent`."""
+    template, fault = draft.template, draft.fault if sent or not draft.unfilled else None
     groups: dict[str, list[Row]] = {"first": [], "amounts": [], "files": [], "more": []}
     amounts, where = rules.amounts_of(template), rules.first_of(template, Kind.NODE)
     for one in template.fields:
@@ -174,9 +181,15 @@ def _rows(draft: Draft) -> dict[str, object]:
         own = fault if fault and fault.members.get("field") == one.name else None
         if one.name != where:
             groups["amounts" if one in amounts else group].append(Row(one, draft.values[one.name], own))
+    in_view = len(groups["first"]) + len(groups["files"]) + bool(amounts) + bool(where)
+    secret_field = draft.values.get(rules.first_of(template, Kind.SECRET))
+    folder_in_view = in_view + (secret_field is not None) < ROWS_OPEN
+    changed = any(row.fault or row.value.strip() != row.field.default for row in groups["more"])
     return {
         "rows": groups,
-        "more_open": any(row.fault or row.value.strip() != row.field.default for row in groups["more"]),
+        "folder_in_view": folder_in_view,
+        "more_open": changed or draft.secrets or (draft.values.get(FOLDER) and not folder_in_view),
         "secret_variables": bool(rules.first_of(template, Kind.VARIABLES)),
-        "secret_field": draft.values.get(rules.first_of(template, Kind.SECRET)),
+        "secret_field": secret_field,
+        "secrets_in_view": secret_field is not None,
     }

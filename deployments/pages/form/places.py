@@ -6,14 +6,12 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from deployments.pages.form.rules import Fit, Size
-from deployments.placement.bids.rules.request import Requested, needed_by_node
+from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.placement.plan.services import Plan
 from deployments.placement.services.choice import Priced, price_offered
 from deployments.rules.reasons import PASSING, Line, sentence
 from node.capability.rules.money import Money, Total
-from node.capability.services import rates_of
-from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import Node, Peer
 from node.pages.rules.formats import cores, count, gib
@@ -71,7 +69,8 @@ def size_offer(size: Size, made: Plan | None, *, complete: bool) -> SizeOffer:
     if made is None:
         return SizeOffer(size)
     bids = (_bids_of(made, peer_id) for peer_id in {one.node.peer_id for one in made.trial.bids})
-    totals = [Total.of(map(price_offered, whole)) for whole in bids if whole]
+    # A machine of this site costs its people nothing.
+    totals = [Total.of(price_offered(one) for one in whole if one.node.site) for whole in bids if whole]
     amounts = [money for total in totals for money in total.amounts]
     # Nothing is said if a machine asks no price, or if the currencies cannot be compared.
     comparable = len(amounts) == len(totals) and len({money.currency for money in amounts}) == 1
@@ -84,13 +83,11 @@ def size_offer(size: Size, made: Plan | None, *, complete: bool) -> SizeOffer:
 
 def own_places(made: Plan) -> list[MachineChoice]:
     """Return this site's machines for the plan of work that may run anywhere."""
-    ensemble = made.trial.ensemble
-    needed = [needed_by_node(spec, ensemble) for spec in ensemble.nodes.values()]
-    return [_own(node, made, needed) for node in own_nodes()]
+    return [_own(node, made) for node in own_nodes()]
 
 
-def _own(node: Node, made: Plan, needed: Sequence[Resources]) -> MachineChoice:
-    view, rates = ledger(node), rates_of(node)
+def _own(node: Node, made: Plan) -> MachineChoice:
+    view = ledger(node)
     whole, free = view.onboarded.cpu_centicores, view.free.cpu_centicores
     fit, why = _fit_on(made, node.peer_id, node.name)
     return MachineChoice(
@@ -100,7 +97,6 @@ def _own(node: Node, made: Plan, needed: Sequence[Resources]) -> MachineChoice:
         why=why,
         free=_free(f"{cores(free)} of {cores(whole)}", whole, view.free.ram_bytes) if whole else "",
         used=round(100 * (whole - free) / whole) if whole else None,
-        price=_hourly([rates.hour(one) for one in needed]) if rates else "",
     )
 
 
@@ -127,6 +123,13 @@ def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[MachineChoice]
                 free="" if free is None else _free(cores(free), free, spare.get("ram_bytes", 0)),
                 price=_hourly([price_offered(one) for one in bids]),
             )
+
+
+def machine_name(peer_id: str) -> str:
+    """Return the name of a machine of any site."""
+    known = Node.known.filter(peer_id=peer_id).values_list("name", flat=True).first()
+    named = (node_name(peer, peer_id) for peer in Peer.objects.all() if peer_id in peer_keys(peer))
+    return known or next(named, "the machine that you chose")
 
 
 def _bids_of(made: Plan, peer_id: str) -> list[Priced]:

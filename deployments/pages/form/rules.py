@@ -29,6 +29,7 @@ class Fit(Enum):
     ASKING = ("Asking other sites", "grey", "circle-dashed")
     UNKNOWN = ("The plan tells whether it fits", "grey", "circle-dashed")
     SILENT = ("No answer", "grey", "circle-dashed")
+    UNFILLED = ("Not filled in yet", "grey", "circle-dashed")
     WRONG = ("Not ready to deploy", "red", "alert-circle")
 
     def __init__(self, word: str, colour: str, icon: str) -> None:
@@ -107,6 +108,14 @@ def without_secrets(variables: str) -> tuple[str, tuple[str, ...]]:
         else:
             rest.append(line)
     return "\n".join(rest), tuple(secrets)
+
+
+def completed(values: Mapping[str, str]) -> dict[str, str]:
+    """Return the values for an image with what follows from the others: its name, and whether it is a task."""
+    image = values.get("image", "").strip().partition("@")[0].rpartition("/")[2].partition(":")[0]
+    is_task = values.get("command", "").strip() and not values.get("port", "").strip()
+    derived = {"name": image, "type": "task" if is_task else "service"}
+    return {**values, **{key: one for key, one in derived.items() if not values.get(key, "x").strip()}}
 
 
 def first_of(template: Template, kind: Kind) -> str:

@@ -10,7 +10,7 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import team_get
 from capabilities.rules.refusal import Refusal
 from deployments.given import read_given
-from deployments.pages.editor import converted, translated
+from deployments.pages.editor import translated
 from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
 from deployments.pages.form.draft import Draft
@@ -28,11 +28,13 @@ from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import allowed_sites_for
 from deployments.placement.plan.services import Plan, plan
+from deployments.placement.services.choice import price_offered
 from deployments.rules.reasons import sentence
 from deployments.spec.ensemble import Problem, parse
 from deployments.spec.ensemble.secrets import names_in
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import Told, volumes_told
+from node.capability.rules.money import Total, money_or_none
 from node.machine.rules.resources import sum_of
 from node.machine.services.hardware import usage_of
 from node.models import Peer
@@ -106,11 +108,13 @@ class Summary:
     volumes: Sequence[Told] = ()
     missing_secrets: Sequence[str] = ()
 
+    # The sum for the machines of other sites. Those of this site cost its people nothing.
+    price: Total = Total()
+
     @property
     def costs(self) -> str:
         """The amount for an hour; empty if it costs nothing."""
-        amounts = self.plan.price.amounts if self.plan and self.machines else ()
-        return " and ".join(money.words for money in amounts if money.amount)
+        return " and ".join(money.words for money in self.price.amounts if money.amount)
 
 
 @dataclass(slots=True)
@@ -140,12 +144,14 @@ class Planner:
     def summary(self, draft: Draft) -> Summary:
         """Return what would happen if the person deployed the draft now."""
         if draft.fault:
-            return Summary(Fit.WRONG, [Note(draft.fault.detail, draft.fault.hint)])
+            return Summary(
+                Fit.UNFILLED if draft.unfilled else Fit.WRONG, [Note(draft.fault.detail, draft.fault.hint)]
+            )
         source = draft.source()
         if not source.strip():
-            return Summary(Fit.WRONG, [Note("The text is empty.")])
+            return Summary(Fit.UNFILLED, [Note("Paste a compose file, or open one.")])
         try:
-            made = self._plan(converted(source))
+            made = self._plan(draft.ensemble())
         except Refusal as refusal:
             errors = (translated(source) or parse(source)).errors
             notes = [_note(one, lines=draft.text is not None) for one in errors]
@@ -180,6 +186,8 @@ class Planner:
             for one in lines
         )
         placements = made.placements if made.placeable else []
+        standbys = [one for listed in made.trial.standbys.values() for one in listed if one.node.site]
+        prices = [money_or_none(one["price"]) for one in placements if one["site"]]
         here = own_site_name()
         return Summary(
             fit,
@@ -189,6 +197,7 @@ class Planner:
             owners=list(dict.fromkeys((one["site_name"] or here, bool(one["site"])) for one in placements)),
             size=" · ".join(amounts),
             volumes=volumes_told(self.owner, ensemble, made.trial.deployment.name),
+            price=Total.of([*prices, *map(price_offered, standbys)] if placements else ()),
         )
 
     def sizes(self, draft: Draft) -> list[SizeOffer]:
@@ -201,7 +210,7 @@ class Planner:
 
     def places(self, draft: Draft) -> list[MachineChoice]:
         """Return the machines that the person can choose, those of this site first."""
-        made = self._anywhere(draft) or self._anywhere(draft.changed(draft.template.defaults))
+        made = self._anywhere(draft) or self._anywhere(draft.changed(draft.template.samples))
         found = (
             [*own_places(made), *(lent_places(made, self.bids.unasked) if self.lent else ())] if made else []
         )
@@ -216,7 +225,7 @@ class Planner:
     def _anywhere(self, draft: Draft) -> Plan | None:
         """Plan the draft for any machine. While another field has a fault, the template's defaults stand in."""
         amounts = {one.name: draft.values[one.name] for one in rules.amounts_of(draft.template)}
-        for one in (draft, draft.changed(draft.template.defaults | amounts)):
+        for one in (draft, draft.changed(draft.template.samples | amounts)):
             try:
                 return self._plan(one.anywhere().source())
             except Refusal:

@@ -16,11 +16,12 @@ from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.schedule.rules import same_times
 from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
-from deployments.pages.editor import converted, problems_of, translated
+from deployments.pages.editor import problems_of, translated
 from deployments.pages.examples import examples
 from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
 from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
+from deployments.pages.form.repository import text_of_repository
 from deployments.pages.form.summary import Options
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
 from deployments.placement.consent.selectors import allowed_sites_for
@@ -116,7 +117,7 @@ def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[
 
 
 def _begin(request: HttpRequest) -> HttpResponse:
-    query, draft = request.GET, begun(request.GET.get("template", ""))
+    query, draft = request.GET, begun(request.GET.get("template", "")).on(request.GET.get("on", ""))
     if again := query.get("again"):
         identity = identity_of(request)
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
@@ -140,6 +141,8 @@ def _begin(request: HttpRequest) -> HttpResponse:
         return _of_schedule(request, draft, key)
     if example := next((one for one in examples() if one.name == query.get("example")), None):
         return _shown(request, replace(draft, text=example.source))
+    if query.get("start"):
+        return _shown(request, replace(draft, text=""))
     return _edited(request, draft, TEXT) if query.get("mode") == TEXT else _shown(request, draft)
 
 
@@ -164,9 +167,15 @@ def _of_schedule(request: HttpRequest, draft: Draft, key: str) -> HttpResponse:
 def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
     """Answer a button that changes only the page."""
     if act == TEXT:
-        if draft.fault:
+        if draft.fault and not draft.unfilled:
             return _refused(request, draft, draft.fault)
-        draft = replace(draft, text=draft.source())
+        draft = replace(draft, text="" if draft.fault else draft.source(), machine="")
+    elif act == "git":
+        try:
+            text = text_of_repository(request, request.POST.get("address", ""))
+        except Refusal as refusal:
+            return _shown(request, draft, status=refusal.status, git_refusal=refusal)
+        draft = replace(draft, text=text)
     elif act == FORM and draft.text is not None:
         fields = in_fields(draft.text, draft.template.name)
         if fields is None and draft.text.strip():
@@ -218,7 +227,7 @@ def _options(request: HttpRequest) -> Options:
 def _payload(request: HttpRequest, draft: Draft) -> dict[str, object]:
     options = _options(request)
     return {
-        "Ensemble": converted(draft.source()),
+        "Ensemble": draft.ensemble(),
         "Name": options.name,
         "Queue": options.queue,
         "Replace": options.replace,

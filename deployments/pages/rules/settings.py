@@ -1,4 +1,4 @@
-"""The image, command, copies, variables and size of each service, read from an ensemble's text and written to it."""
+"""The settings of each service that a form shows, read from an ensemble's text and written to it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Any, Final
 from deployments.spec.ensemble.copies import services_of
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.ensemble.text.editing import Path, data_of, json_of, top_of, with_values
+from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
 from node.machine.rules.quantities import show_bytes
 
 SERVICES_MAX: Final = 50
@@ -30,7 +31,8 @@ class Settings:
 def settings_in(text: str) -> list[Settings]:
     """Return the settings of the services; none if the text is no valid ensemble, or has too many."""
     ensemble = parse(text).ensemble
-    written = _services(data_of(text)) if ensemble else {}
+    data = data_of(text)
+    written = _services(data) if ensemble else {}
     if ensemble is None or len(written) > SERVICES_MAX:
         return []
     running = services_of(ensemble)
@@ -43,6 +45,10 @@ def settings_in(text: str) -> list[Settings]:
             "command": shlex.join(map(_word, params.get("cmd") or ())),
             "copies": str(len(running.get(service, ()))),
             "variables": "\n".join(map(_line, _entries(params.get("environment")))),
+            "ports": " ".join(
+                _port(one) for node in _nodes_with(data, service) for one in _ports(node[1], service)
+            ),
+            "volumes": "\n".join(map(_mount, mounts := _mounts(first))),
         }
         if copies := running.get(service):
             size = copies[0].resources
@@ -55,6 +61,8 @@ def settings_in(text: str) -> list[Settings]:
             "command": not (runs_a_command and values["command"].isprintable()),
             "copies": "copy_of" in first,
             "variables": not runs_a_command,
+            "ports": "copy_of" in first or not all(map(_is_port, values["ports"].split())),
+            "volumes": not all(isinstance(one, dict) and one.get("src") for one in mounts),
         }
         found.append(Settings(service, values, frozenset(name for name, holds in fixed.items() if holds)))
     return found
@@ -68,6 +76,10 @@ def with_settings(text: str, changes: Mapping[str, Mapping[str, Any]]) -> str:
     for service, changed in changes.items():
         for path, allocation in written[service]:
             values |= {(*path, *below): value for below, value in _members(data, allocation, changed)}
+        for path, node in _nodes_with(data, service)[:1] if "ports" in changed else ():
+            ports = values.get((*path, "ports"), node.get("ports") or [])
+            others = [one for one in ports if one not in _ports(node, service)]
+            values[*path, "ports"] = [*others, *(port_of(one, service) for one in changed["ports"])]
     return with_values(text, values)
 
 
@@ -94,6 +106,10 @@ def _members(data: Any, allocation: dict[str, Any], changed: Mapping[str, Any]) 
     }.items():
         if name in changed:
             yield path, changed[name]
+    if "volumes" in changed:
+        # A volume that stays keeps the members that its short form lacks.
+        kept = {_mount(one): one for one in _mounts(allocation)}
+        yield ("volume",), [kept.get(text) or volume_of(text) for text in changed["volumes"]]
     sizes = {path: changed[name] for name, path in _SIZES.items() if name in changed}
     if sizes and isinstance(shared := allocation.get("resources"), str):
         # Other services may name the same resources, and keep them.
@@ -110,6 +126,41 @@ def _services(data: Any) -> dict[str, list[tuple[Path, dict[str, Any]]]]:
             ((*root, "allocations", name), allocation)
         )
     return found
+
+
+def _nodes_with(data: Any, service: str) -> list[tuple[Path, dict[str, Any]]]:
+    root, top = top_of(data)
+    nodes = top["nodes"].items()
+    return [
+        ((*root, "nodes", name), node) for name, node in nodes if service in (node.get("allocations") or ())
+    ]
+
+
+def _ports(node: Mapping[str, Any], service: str) -> list[Mapping[str, object]]:
+    """Return the public ports of a service. On a node with one service, a port need not name it."""
+    return [one for one in node.get("ports") or () if one.get("allocation", service) == service]
+
+
+def _port(port: Mapping[str, object]) -> str:
+    public = f"{port['public']}:" if port.get("public") else ""
+    return f"{public}{port.get('private')}{'/udp' if port.get('protocol') == 'udp' else ''}"
+
+
+def _is_port(text: str) -> bool:
+    with suppress(Unclear):
+        return bool(port_of(text, ""))
+    return False
+
+
+def _mounts(allocation: Mapping[str, object]) -> list[object]:
+    given = allocation.get("volume") or allocation.get("volumes") or []
+    return given if isinstance(given, list) and "volumes" not in allocation else [None]
+
+
+def _mount(volume: object) -> str:
+    if not isinstance(volume, dict):
+        return ""
+    return f"{volume.get('src')}:{volume.get('mount_destination')}{':ro' if volume.get('read_only') else ''}"
 
 
 def _params(allocation: dict[str, Any]) -> tuple[Path, dict[str, Any]]:

@@ -174,14 +174,15 @@ def _look(event: DeploymentEvent) -> tuple[str, str]:
 
 
 def costs_of(page: DeploymentPage) -> list[Cost]:
-    """Return the price of each placed part; nothing if all of it is free."""
+    """Return the price of each part on another site. The machines of this site cost its people nothing."""
     ensemble = readable(page.deployment.version_id)
     prices = prices_of(page.deployment, ensemble) if ensemble and page.costs_money else {}
     nodes = {row.ensemble_node: row.node for row in page.allocations}
+    lent = any(row.node.site for row in page.instances)
     return [
         Cost(nodes[name].name, page.site_names.get(nodes[name].site, ""), price)
         if name in nodes
         else Cost("a standby", "", price)
         for name, price in prices.items()
-        if price is not None
+        if price is not None and (nodes[name].site if name in nodes else lent)
     ]

@@ -33,6 +33,7 @@ from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
 from deployments.services.succession import succession_of
 from node.actors import invocation
+from node.capability.rules.money import Total
 from node.machine.selectors import WINDOWS
 from node.pages.requests import demand
 from node.selectors import SEES_PEERS
@@ -81,7 +82,8 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         cards=cards,
         followed=followed_of(page, cards),
         activity=activity_of(page),
-        costs=costs_of(page),
+        costs=(costs := costs_of(page)),
+        price=Total.of(one.price for one in costs),
         lacking=lacking,
         succession=succession_of(deployment, head.identity),
         **consent,

@@ -59,12 +59,16 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Field:
-    """One field of the form. The names of its members are those of the original's files."""
+    """One field of the form. The names of its members are those of the original's files.
+
+    `example` is shown in an empty field, and is never a value.
+    """
 
     name: str
     label: str
     kind: Kind = Kind.TEXT
     default: str = ""
+    example: str = ""
     description: str = ""
     category: str = ""
     required: bool = False
@@ -88,6 +92,11 @@ class Template:
     def defaults(self) -> dict[str, str]:
         """The values with which the form begins."""
         return {one.name: one.default for one in self.fields}
+
+    @property
+    def samples(self) -> dict[str, str]:
+        """Values with which the template is complete: the defaults, and examples for what is required."""
+        return {one.name: one.default or (one.example if one.required else "") for one in self.fields}
 
 
 def template(name: str, text: str, form: Mapping[str, Any]) -> Template:
@@ -116,6 +125,7 @@ def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
         label=str(given.get("label") or name),
         kind=kind,
         default="" if default is None else unescape(str(default)),
+        example=str(given.get("example") or ""),
         description=str(given.get("description") or ""),
         category=str(given.get("category") or ""),
         required=bool(given.get("required")),

@@ -29,7 +29,10 @@ def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.Fixture
 
 
 def fields(template: str = "container", **values: str) -> dict[str, Any]:
-    given = {f"field-{name}": value for name, value in (begun(template).values | values).items()}
+    given = {
+        f"field-{name}": value
+        for name, value in (begun(template).values | begun(template).template.samples | values).items()
+    }
     return {"mode": "form", "template": template, "size": "own", **given}
 
 
@@ -96,13 +99,27 @@ def test_deploy_again_shows_the_fields_and_takes_their_name(people):
     assert set(Deployment.objects.values_list("name", flat=True)) == {"first", "second"}
 
 
-def test_the_summary_names_machine_owner_and_price_and_holds_nothing(people):
+def test_no_sample_is_a_value_and_an_image_with_a_port_is_a_service(people):
+    bob = people.client("bob")
+    page = bob.get(NEW)
+    assert page.context["summary"].fit is Fit.UNFILLED and "aria-invalid" not in page.text
+    assert page.text.partition('id="more-options"')[0].count('class="form-row') == 6
+    for values in (
+        {"image": "docker.io/library/nginx:1", "port": "80"},
+        {"image": "alpine", "command": "ls"},
+    ):
+        bob.post(NEW, fields(**values))
+    made = {one.name: (main_of(one).type, main_of(one).workload.cmd) for one in Deployment.objects.all()}
+    assert made == {"nginx": ("service", ()), "alpine": ("task", ("ls",))}
+
+
+def test_the_summary_names_machine_and_owner_but_no_own_price_and_holds_nothing(people):
     Node.objects.update(price={"amount": "0", "currency": "EUR", "core": "0.10"})
     answer = people.client("bob").post(SUMMARY, fields(cores="0.5", ram="0.25", disk="1"))
     summary, (place,) = answer.context["summary"], answer.context["places"]
-    assert (summary.fit, summary.machines, summary.costs) == (Fit.NOW, [people.node.name], "0.05 EUR")
+    assert (summary.fit, summary.machines, summary.costs) == (Fit.NOW, [people.node.name], "")
     assert summary.owners == [(people.node.name, False)]
-    assert (place.fit, place.price) == (Fit.NOW, "0.05 EUR/h")
+    assert (place.fit, place.price) == (Fit.NOW, "")
     words = {offer.size.key: offer.words for offer in answer.context["sizes"]}
     assert (words["small"], words["large"], words["gpu"]) == ("Fits 1 machine", *["Fits no machine"] * 2)
     assert not (Deployment.objects.exists() or Bid.objects.exists() or Reservation.objects.exists())

@@ -250,7 +250,8 @@ def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
         "Saved." in client.post("/welcome/", {"section": "first", "name": "physics-lab", "address": ""}).text
     )
     assert own_site_name() == "physics-lab"
-    assert client.post("/welcome/", {"section": "offer", "cpu": 0, "ram": 4, "disk": 10}).status_code == 422
+    whole = {"section": "first", "name": "physics-lab", "offers": "1", "cpu": 0, "ram": 4, "disk": 10}
+    assert client.post("/welcome/", whole).status_code == 422
     people.deploy("bob")
     assert 'href="/welcome/"' not in client.get("/").text
 

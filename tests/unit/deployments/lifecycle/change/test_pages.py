@@ -194,3 +194,21 @@ def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -
     scene.work()
     assert 'id="move"' not in pages.get()
     assert scene.history() == [(1, "up")]
+
+
+def test_the_card_leads_to_a_form_without_text_that_changes_ports_and_volumes(
+    scene: Scene, pages: Pages
+) -> None:
+    assert "change/?only=web" in pages.get()
+    form = pages.get("change/?only=web")
+    assert 'id="source"' not in form and "service.db-" not in form
+    sent = {"source": scene.row.source, "base": 1, "only": "web"}
+    wrong = pages.post("change/", 400, **sent, **field("ports", "", "eighty")).content.decode()
+    assert "such as 8080" in wrong and 'id="source"' not in wrong
+    review = pages.post(
+        "change/", **sent, **field("ports", "", "20080:80"), **field("volumes", "", "up:/up:ro")
+    )
+    made = parse(review.context["draft"].text).required()
+    assert [(one.public, one.private) for one in made.node_of("web").ports] == [(20080, 80)]
+    assert [(one.src, one.read_only) for one in made.allocations["web"].volumes] == [("up", True)]
+    assert "Public ports</strong>" in review.text and "Volume at /up</strong>" in review.text

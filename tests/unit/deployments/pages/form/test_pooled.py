@@ -38,7 +38,9 @@ def browser(there: Provider) -> Iterator[Client]:
 
 
 def fields(**values: str) -> dict[str, Any]:
-    given = {f"field-{name}": value for name, value in (begun().values | values).items()}
+    given = {
+        f"field-{name}": value for name, value in (begun().values | begun().template.samples | values).items()
+    }
     return {"mode": "form", "template": "container", **given}
 
 

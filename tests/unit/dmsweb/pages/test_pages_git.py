@@ -1,0 +1,52 @@
+"""The form makes a deployment from the address of a Git repository."""
+
+from __future__ import annotations
+
+import pytest
+
+from deployments.outside import OUTSIDE
+from deployments.spec.ensemble import parse
+from tests.support.git_server import git, serving
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE
+
+DOCKERFILE = "FROM dms.local/base:1\n"
+
+
+@pytest.fixture
+def read(people, tmp_path, monkeypatch):
+    """Return a function that serves a repository with these files, and gives its address to the form."""
+    monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
+    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+
+    def answer(files):
+        folder = tmp_path / "served" / "shop.git"
+        for name, text in files.items():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+        for words in (("init", "-q", "-b", "main"), ("add", "."), ("commit", "-qm", "Begin")):
+            git(folder, *words)
+        with serving(folder.parent) as url:
+            form = {"act": "git", "start": "git", "address": f"{url}/shop.git/.git"}
+            return people.client("bob").post("/deployments/new/", form)
+
+    return answer
+
+
+def test_its_compose_file_counts_with_its_variables_and_the_folders_that_it_builds(read):
+    compose = "name: shop\nservices: {web: {build: ./web}, db: {image: 'db:${TAG}'}}"
+    page = read({"compose.yaml": compose, ".env": "TAG=7", "web/Dockerfile": DOCKERFILE})
+    made = parse(page.context["source"]).required().allocations
+    assert made["db"].workload.image == "db:7" and made["web"].workload.build
+
+
+def test_a_dockerfile_alone_becomes_one_service(read):
+    (only,) = parse(read({"Dockerfile": DOCKERFILE}).context["source"]).required().allocations.values()
+    assert only.workload.build and only.type == "service"
+
+
+def test_a_repository_with_neither_says_what_is_missing(read):
+    page = read({"README": "nothing"})
+    assert page.status_code == 422 and "no compose file and no Dockerfile" in page.text
