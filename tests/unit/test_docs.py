@@ -93,11 +93,6 @@ def test_the_generated_files_are_those_of_the_code() -> None:
     assert stale == [], "make them again: python manage.py manual"
 
 
-def test_the_reference_has_every_command() -> None:
-    listed = set(re.findall(r"(?m)^### dms (\S+)$", references()["commands.md"]))
-    assert set(cli.list_commands(click.Context(cli))) - listed == set()
-
-
 def test_the_code_reads_each_listed_variable() -> None:
     files = (
         path for room in ROOMS for path in (ROOT / room).rglob("*.py") if path.parent.name != "references"

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 
 import click
 
+from dmsweb.cli.common.session import Verb
+
 MARK = "--"
 
 
@@ -25,7 +27,7 @@ class Split:
     unknown: bool = False
 
 
-class WithCommand(click.Command):
+class WithCommand(Verb):
     """A verb that runs a command. It leaves the words of that command unparsed, in `split_of(ctx).command`."""
 
     def names_taken(self, so_far: Split) -> int:

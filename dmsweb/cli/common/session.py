@@ -37,6 +37,7 @@ UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
 ROOTS = ("install", "upgrade", "uninstall", "testbed")
 OPTIONS = ("json", "home", "url", "token")
+HELP_OPTIONS = ["--help", "-h"]
 ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
 
 
@@ -158,7 +159,21 @@ class Session:
         raise click.exceptions.Exit(code)
 
 
-class Verbs(click.Group):
+class Verb(click.Command):
+    """A command whose help begins with examples."""
+
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        """Return the options that ask for it."""
+        return HELP_OPTIONS
+
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the help."""
+        from dmsweb.cli.help.text import write_help
+
+        write_help(ctx, formatter)
+
+
+class Verbs(Verb, click.Group):
     """A group of verbs. It knows Docker's names for some, and says what to type in place of one that it lacks."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -242,7 +257,7 @@ def verb(
     With `here`, the verb works on this machine's site even if DMS_URL names another, and refuses `--url`. `settings`
     go to click; `cls` chooses the class of the command.
     """
-    kind: type[click.Command] = settings.pop("cls", click.Command)
+    kind: type[click.Command] = settings.pop("cls", Verb)
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @functools.wraps(function)
@@ -256,7 +271,7 @@ def verb(
             return function(session, **values)
 
         make: Callable[[Callable[..., Any]], click.Command]
-        make = click.command(name, cls=kind, help=help, short_help=help, **settings)
+        make = click.command(name, cls=kind, help=help, **settings)
         command = make(_common(run))
         add_output(command)
         if group is not None:
@@ -273,14 +288,14 @@ def use_login(session: Session) -> None:
         session.url, session.token = saved.url, session.token or saved.token
 
 
-def verbs(name: str, *, help: str) -> click.Group:
+def verbs(name: str, *, help: str, cls: type[Verbs] = Verbs) -> click.Group:
     """Return a group of verbs such as `key`. Its members are declared with `verb(.., group=..)`."""
 
     def run(**values: Any) -> None:
         session = click.get_current_context().find_object(Session) or Session()
         apply(session, values)
 
-    return click.group(name, cls=Verbs, help=help, short_help=help)(_common(run))
+    return click.group(name, cls=cls, help=help)(_common(run))
 
 
 common_options = _common

@@ -9,21 +9,20 @@ from capabilities.rules.product import DMS
 
 # The verbs that have another name here.
 WORDS_OF_OTHER_TOOLS = {
-    **dict.fromkeys(("list", "deployments"), "ls"),
-    **dict.fromkeys(("nodes", "node", "machines"), "get nodes"),
+    **dict.fromkeys(("nodes", "node", "machine", "pool"), "machines"),
+    **dict.fromkeys(("change", "update", "edit"), "apply"),
     **dict.fromkeys(("create", "submit"), "deploy"),
-    **dict.fromkeys(("port", "container"), "ps"),
+    **dict.fromkeys(("list", "port", "container"), "ps"),
     "attach": "exec",
     "describe": "show",
     "events": "get events",
     "info": "status",
-    "kill": "cancel",
+    "kill": "stop",
     "port-forward": "forward",
-    "remove": "rm",
+    "remove": "delete",
     "rmi": "image delete",
     "rollout": "rollback",
-    "secrets": "secret list",
-    "volumes": "volume list",
+    "settings": "site",
 }
 
 _BUILD = f"the site builds the image of a service that has `build: .` in compose.yaml: {DMS} compose up -d"
@@ -44,17 +43,14 @@ INSTEAD = {
     **dict.fromkeys(("compose watch", "compose up --watch"), _WATCH),
     **dict.fromkeys(("run --restart", "run --label", "run --hostname", "run --platform"), _IN_A_FILE),
     **dict.fromkeys(("login -u", "login --username", "login --password-stdin"), _REGISTRY),
-    **dict.fromkeys(("exec -e", "exec --env"), f"set it in the command: {DMS} exec NAME -- env K=V CMD"),
-    **dict.fromkeys(
-        ("exec -w", "exec --workdir"), f"change it in the command: {DMS} exec NAME -- sh -c 'cd DIR'"
-    ),
     **dict.fromkeys(("history", "image history"), _LAYERS),
     "search": f"{DMS} images lists the images here; search a registry on its own pages",
     "system": f"{DMS} prune --all deletes what has ended, and {DMS} resources shows what is used",
     "volume create": f"a volume begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE",
     "volume prune": f"{DMS} volume list lists the volumes, and {DMS} volume delete NAME deletes one",
     "image prune": f"{DMS} images lists the images, and {DMS} image delete NAME deletes one",
-    "compose config": f"{DMS} validate checks the project, and {DMS} translate compose.yaml prints its ensemble",
+    "compose kill -s": f"send it from inside: {DMS} compose exec SERVICE kill -HUP 1",
+    "compose --dry-run": f"write it after the verb: {DMS} compose up --dry-run",
     "compose pull": f"{DMS} apply --pull replaces the services whose image has changed",
     "run --mount": f"{DMS} run -v NAME:/path mounts a volume, and {DMS} run --upload DIR brings a folder",
     "run --gpus": f"give their number: {DMS} run --gpu 1",

@@ -6,7 +6,6 @@ import time
 
 import click
 
-from capabilities.rules.product import DMS
 from capabilities.rules.version import version as own_version
 from dmsweb.cli.common.completion import deployments_argument
 from dmsweb.cli.common.lacking import if_answered
@@ -17,6 +16,7 @@ from dmsweb.cli.deployment.overview import state_word
 from dmsweb.cli.deployment.services import instances
 from dmsweb.cli.deployment.show import everything
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
+from dmsweb.cli.help.text import help_of_all
 
 
 @verb("inspect", help="Print everything about deployments, as a JSON list.")
@@ -66,9 +66,12 @@ def version(session: Session) -> None:
     session.show({"version": own_version(), "machines": machines}, lambda out: out.line("\n".join(lines)))
 
 
-@verb("help", help=f"Explain a verb: {DMS} help run. Without one, list all verbs.")
+@verb("help", help="Explain a command.")
+@click.option(
+    "--all", "everything", is_flag=True, help="List all commands, and the options that each of them has."
+)
 @click.argument("words", nargs=-1, metavar="[VERB]...")
-def help_(session: Session, words: tuple[str, ...]) -> None:
+def help_(session: Session, words: tuple[str, ...], everything: bool) -> None:
     """Print what `VERB --help` prints."""
     ctx = click.get_current_context().find_root()
     for word in words:
@@ -77,5 +80,5 @@ def help_(session: Session, words: tuple[str, ...]) -> None:
         name, command, _ = ctx.command.resolve_command(ctx, [word])
         assert command is not None
         ctx = click.Context(command, parent=ctx, info_name=name)
-    text = ctx.get_help()
+    text = help_of_all(ctx) if everything and not words else ctx.get_help()
     session.show({"help": text}, lambda out: out.line(text))

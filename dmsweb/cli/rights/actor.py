@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.reading import read_text
-from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.session import HELP_OPTIONS, Session, verb, verbs
 
 _LONGEST_S = NUMBERS.envelope_max_ahead_s + 10.0
 
@@ -48,11 +48,11 @@ def behaviors(session: Session) -> None:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def cmd(session: Session, path: str, arguments: tuple[str, ...], dest: str) -> None:
     """Invoke the behavior PATH here or at another site, with the request that the arguments describe."""
-    if path == "--help":
+    if path in HELP_OPTIONS:
         session.output.line(click.get_current_context().get_help())
         session.output.line("\nPATH --help describes the members of the request.")
         return
-    if "--help" in arguments:
+    if set(HELP_OPTIONS) & set(arguments[:1]) or "--help" in arguments:
         _describe(session.output, _entry(session, path))
         return
     payload: dict[str, object] = {}

@@ -9,57 +9,56 @@ from collections.abc import Iterator
 
 import click
 
-from dmsweb.cli.main import SECTIONS, cli
+from dmsweb.cli.help.table import ALIASES
+from dmsweb.cli.help.text import chapters, contexts_below, options_of
+from dmsweb.cli.main import cli
 
 INTRODUCTION = """\
 # Commands
 
-`./dms COMMAND --help` prints the same texts; `python manage.py manual` generates this page from them.
+`./dms COMMAND -h` prints the same texts with two examples; `python manage.py manual` generates this page from them.
+A noun alone runs its first verb. A verb whose name says enough also works without its noun, such as `./dms rollback`.
 These options work with every command, before or after its name:"""
+ALIASES_ABOUT = (
+    "These names come from Docker and from earlier releases. They keep their options, which `-h` lists."
+)
 
 
 def commands_page() -> str:
     """Return the page in Markdown."""
     root = click.Context(cli, info_name="./dms")
-    blocks = [INTRODUCTION, _table(_options(root))]
-    for title, names in SECTIONS.items():
+    common = [record for one in cli.params if (record := one.get_help_record(root))]
+    blocks, seen = [INTRODUCTION, _table("option", common)], dict[click.Command, str]()
+    for title, contexts in chapters(root).items():
         blocks.append(f"## {title}")
-        for name in names.split():
-            blocks += _command(root, name, frozenset(_options(root)))
+        for context in sorted(contexts, key=lambda one: one.info_name == "compose"):
+            blocks += _command(context, "###", seen)
+    aliases = [f"| `{name}` | `{taught}` |" for name, taught in ALIASES.items()]
+    blocks += ["## Other names", ALIASES_ABOUT, "\n".join(["| name | see |", "|---|---|", *aliases])]
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 
-def _command(parent: click.Context, name: str, common: frozenset[tuple[str, str]]) -> Iterator[str]:
-    """Yield the blocks of a command, and those of the commands below it."""
-    assert isinstance(parent.command, click.Group)
-    command = parent.command.get_command(parent, name)
-    if command is None or command.hidden:
+def _command(context: click.Context, heading: str, seen: dict[click.Command, str]) -> Iterator[str]:
+    """Yield the blocks of a command, and those of the commands below it. A verb with two places is explained once."""
+    command, path = context.command, context.command_path
+    yield f"{heading} {path.removeprefix('./')}"
+    if seen.setdefault(command, path) != path:
+        yield f"As `{seen[command]}`."
         return
-    context = click.Context(command, parent, name)
-    path = f"{parent.info_name} {name}"
-    context.info_name = path
-    yield f"{'###' if parent.parent is None else '####'} {path.removeprefix('./')}"
-    if not isinstance(command, click.Group) or command.invoke_without_command:
+    if not isinstance(command, click.Group):
         yield "    " + " ".join([path, *command.collect_usage_pieces(context)])
     yield from _paragraphs(command.help or "")
-    yield _table([row for row in _options(context) if row not in common])
+    for title, rows in options_of(context).items():
+        yield _table("option" if title == "Options" else title.lower(), rows)
     yield from _paragraphs(command.epilog or "")
-    if isinstance(command, click.Group):
-        for below in command.list_commands(context):
-            yield from _command(context, below, common)
+    for below in contexts_below(context):
+        yield from _command(below, "####", seen)
 
 
-def _options(context: click.Context) -> list[tuple[str, str]]:
-    records = (
-        one.get_help_record(context) for one in context.command.params if isinstance(one, click.Option)
-    )
-    return [record for record in records if record]
-
-
-def _table(options: list[tuple[str, str]]) -> str:
+def _table(title: str, options: list[tuple[str, str]]) -> str:
     cells = [(f"`{names}`", _escaped(about)) for names, about in options]
     rows = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in cells]
-    return "\n".join(["| option | effect |", "|---|---|", *rows]) if rows else ""
+    return "\n".join([f"| {title} | effect |", "|---|---|", *rows]) if rows else ""
 
 
 def _paragraphs(text: str) -> Iterator[str]:

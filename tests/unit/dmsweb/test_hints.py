@@ -12,7 +12,8 @@ from pathlib import Path
 import click
 import pytest
 
-from dmsweb.cli.main import VERBS, cli
+from dmsweb.cli.help.table import NOUNS, VERBS
+from dmsweb.cli.main import cli
 from tests.support.require import ROOT
 
 ROOMS = ("capabilities", "node", "deployments", "workers", "dmsweb")
@@ -78,6 +79,8 @@ def fault(words: str) -> str:
     tokens = [word.strip("(',.:") for word in re.split(r"[,.)]\s|[)\"]", quoted)[0].split()]
     while isinstance(command, click.Group) and tokens and re.fullmatch(r"[a-z][a-z-]*", tokens[0]):
         found = command.get_command(context, tokens[0])
+        if found is None and command.name in NOUNS and tokens[0] == "shows":
+            return ""  # a noun alone is a command, and the sentence goes on
         if found is None:
             return f"no command {tokens[0]!r}"
         command = found

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from dmsweb.cli.common.output import Output, reason_line
-from dmsweb.cli.main import VERBS, run
+from dmsweb.cli.help.table import VERBS
+from dmsweb.cli.main import run
 
 ROOT = Path(__file__).resolve().parents[4]
 HELLO = str(ROOT / "examples" / "hello.yaml")
@@ -88,8 +89,8 @@ def test_a_fault_of_the_program_is_one_document_with_its_trace_on_stderr(capsys,
 def test_no_verb_at_all_shows_the_verbs(capsys):
     assert run([]) == 2
     err = capsys.readouterr().err
-    assert err.startswith("Usage: dms")
-    assert all(name in err for name in VERBS)
+    assert err.startswith("Examples:")
+    assert "dms help --all" in err
 
 
 @pytest.mark.parametrize("name", sorted(set(VERBS) - {"test", "bench", "demo", "up"}))

@@ -14,7 +14,9 @@ import pytest
 
 from dmsweb.cli.common.output import clean
 from dmsweb.cli.familiar.hints import WORDS_OF_OTHER_TOOLS
-from dmsweb.cli.main import SECTIONS, VERBS, LazyGroup, run
+from dmsweb.cli.help.groups import LazyGroup
+from dmsweb.cli.help.table import VERBS
+from dmsweb.cli.main import run
 from dmsweb.cli.rights.actor import _members, request_of
 from node.machine.behaviors import OnboardRequest
 
@@ -126,24 +128,6 @@ def test_help_loads_no_verb():
         + "; print([name for name in sys.modules if name.endswith(('launch.site', 'deployment.validate'))])"
     )
     assert fresh("--help", code=code).endswith("0 []\n[]\n")
-
-
-def test_help_lists_every_verb_with_one_line(capsys):
-    assert run(["--help"]) == 0
-    out = capsys.readouterr().out
-    for name, (_, text) in VERBS.items():
-        assert name in out
-        assert text.split(";")[0][:30] in out
-
-
-def test_each_verb_is_in_one_section_of_the_help():
-    assert sorted(" ".join(SECTIONS.values()).split()) == sorted(VERBS)
-
-
-@pytest.mark.parametrize("name", VERBS)
-def test_every_verb_of_the_table_exists_and_has_help(name, capsys):
-    assert run([name, "--help"]) == 0
-    assert "--json" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("arguments", [["--json", "validate", HELLO], ["validate", HELLO, "--json"]])

@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.text.shorthand import Unclear
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import literal
-from dmsweb.cli.run.single import Single, Unclear, port, variables, volume
+from dmsweb.cli.run.single import Single, port, variables, volume
 
 
 def single(**changes) -> Single:

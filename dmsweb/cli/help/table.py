@@ -1,0 +1,197 @@
+"""The table of verbs, the nouns that gather them, and those that `--help` teaches."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+# Each verb with its module below `dmsweb.cli`. Every one works without its noun, too.
+VERBS: Final = {
+    "accept-site": "accounts.consent:accept_site",
+    "actor": "rights.actor:actor",
+    "allow": "node.allow:allow",
+    "apply": "change.apply:apply",
+    "array": "array.verbs:array",
+    "ask-above": "accounts.price:ask_above",
+    "audit": "rights.audit:audit",
+    "backup": "launch.backup:backup",
+    "backups": "launch.backups:backups",
+    "behaviors": "rights.actor:behaviors",
+    "bench": "launch.site:bench",
+    "benchmark": "node.capability:benchmark",
+    "budget": "cost.budget:budget",
+    "cancel": "deployment.control:cancel",
+    "cap": "rights.caps:cap",
+    "capability": "node.capability:capability",
+    "completion": "launch.completion:completion",
+    "compose": "familiar.compose:compose",
+    "connect": "port.connect:connect",
+    "contract": "cost.contract:contract",
+    "cp": "files.copy:copy",
+    "delete": "deployment.control:delete",
+    "demo": "launch.demo:demo",
+    "deploy": "deployment.deploy:deploy",
+    "disconnect": "port.connect:disconnect",
+    "doctor": "launch.site:doctor",
+    "down": "launch.site:down",
+    "drain": "deployment.plan:drain",
+    "exec": "deployment.execute:execute",
+    "firewall": "node.firewall:firewall",
+    "forward": "port.forward:forward",
+    "get": "deployment.lists:get",
+    "hardware": "node.machine:hardware",
+    "help": "familiar.verbs:help_",
+    "history": "change.versions:history",
+    "hook": "change.hook:hook",
+    "image": "deployment.image:image",
+    "images": "deployment.image:listing",
+    "inspect": "familiar.verbs:inspect",
+    "install": "launch.service:install",
+    "invite": "node.peers:invite",
+    "join": "node.peers:join",
+    "key": "rights.keys:key",
+    "lending": "node.lending:lending",
+    "logger": "node.logger:logger",
+    "login": "accounts.login:login",
+    "logout": "accounts.login:logout",
+    "logs": "log.logs:logs",
+    "ls": "deployment.overview:ls",
+    "move": "change.move:move",
+    "notice": "accounts.notice:notice",
+    "offboard": "node.machine:offboard",
+    "onboard": "node.machine:onboard",
+    "open": "port.open:open_",
+    "own-machines": "accounts.consent:own_machines",
+    "peers": "node.peers:peers",
+    "plan": "deployment.plan:plan",
+    "preferences": "node.capability:preferences",
+    "promote": "change.versions:promote",
+    "prune": "deployment.control:prune",
+    "ps": "deployment.services:ps",
+    "publish": "port.publish:publish",
+    "pull": "deployment.image:pull",
+    "queue": "node.queue:queue",
+    "registry": "rights.registry:registry",
+    "resources": "node.machine:resources",
+    "restart": "deployment.control:restart",
+    "restore": "launch.backup:restore",
+    "rm": "deployment.control:rm",
+    "role": "accounts.role:role",
+    "roles": "accounts.role:role",
+    "rollback": "change.versions:rollback",
+    "run": "run.run:run",
+    "scale": "change.scale:scale",
+    "schedule": "run.schedule:schedule",
+    "secret": "rights.secret:secret",
+    "service-token": "port.token:service_token",
+    "share": "deployment.share:share",
+    "show": "deployment.show:show",
+    "shutdown": "deployment.control:shutdown",
+    "start": "deployment.control:start",
+    "statement": "cost.statement:statement",
+    "stats": "deployment.stats:stats",
+    "status": "launch.site:status",
+    "stop": "deployment.control:stop",
+    "subnet": "port.subnet:subnet",
+    "team": "accounts.team:team",
+    "template": "node.template:template",
+    "test": "launch.site:test",
+    "testbed": "launch.testbed:testbed",
+    "top": "node.top:top",
+    "translate": "deployment.translate:translate_",
+    "uninstall": "launch.service:uninstall",
+    "up": "launch.site:up",
+    "upgrade": "launch.service:upgrade",
+    "usage": "node.top:top",
+    "user": "accounts.user:user",
+    "validate": "deployment.validate:validate",
+    "version": "familiar.verbs:version",
+    "vm": "vm.machine:vm",
+    "volume": "files.volume_backups:volume",
+    "wait": "familiar.verbs:wait",
+    "worker": "launch.worker:worker",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Noun:
+    """A word of the sidebar. It has the verbs of the group `own`, and the further `verbs`.
+
+    Alone it runs `default`, which is the verb at the place `listing` if that is given.
+    """
+
+    about: str
+    verbs: str = ""
+    own: str = ""
+    default: str = "list"
+    listing: str = ""
+
+
+NOUNS: Final = {
+    "deployments": Noun(
+        "List deployments, also ended ones. Restart, scale, move, share or publish one.",
+        "restart scale history rollback promote cancel move hook share publish service-token forward connect "
+        "disconnect subnet cp stats wait queue get prune plan validate translate array vm",
+        listing="deployment.overview:ls",
+    ),
+    "schedules": Noun("List, run, pause, change or delete schedules.", own="schedule"),
+    "volumes": Noun("List, copy, back up, restore or delete volumes.", own="volume"),
+    "secrets": Noun("Set, list or delete secrets and logins at registries.", "registry", own="secret"),
+    "machines": Noun(
+        "List the machines of the pool. Offer one, or pool with another site.",
+        "invite join peers onboard offboard drain capability preferences allow firewall resources hardware benchmark "
+        "image worker",
+        listing="node.pool:machines",
+    ),
+    "costs": Noun(
+        "Show what sites owe each other, and limit what your work may cost.",
+        "budget contract ask-above own-machines accept-site",
+        own="statement",
+        default="month",
+    ),
+    "people": Noun("Manage accounts, teams, roles and rights.", "team roles cap key", own="user"),
+    "activity": Noun("Show who did what, and your notices.", "notice", own="audit"),
+    "site": Noun(
+        "Show whether the site runs. Stop, install, upgrade, back up or restore it.",
+        "status down demo install upgrade uninstall backup backups restore template logger logout completion version",
+        default="status",
+    ),
+}
+
+# The first screen. Its words are the ones that a new user knows.
+TAUGHT: Final = {
+    "Run your work": {
+        "run": "Run one command in a container, and print its output.",
+        "deploy": "Deploy a compose file, and print its web address.",
+        "apply": "Change a deployment to what its file says now.",
+        "ps": "List what runs; --all adds what has ended.",
+        "show": "Show a deployment: its state, its address, why it waits.",
+        "logs": "Print the logs.",
+        "open": "Open a service in the browser.",
+        "exec": "Run a command or a shell inside a service.",
+        "stop": "Stop a deployment. Its data stays.",
+        "start": "Start it again.",
+        "delete": "Delete it; --stop stops it first.",
+        "compose": "Use the verbs of Docker Compose: up, down, ps, ...",
+    },
+    "Get machines": {
+        "machines": "List your own and lent machines; pool with another site.",
+        "up": "Start a site on this machine.",
+        "login": "Use a site on another machine.",
+        "doctor": "Check this machine, and say how to mend what it lacks.",
+    },
+}
+SIDEBAR: Final = "deployments schedules volumes secrets lending costs usage people activity site"
+FOR_DEVELOPERS: Final = "behaviors actor test bench testbed"
+# Names from earlier releases and from Docker, each with the command that the help teaches in its place.
+ALIASES: Final = {
+    "shutdown": "stop",
+    "rm": "delete",
+    "ls": "deployments list",
+    "inspect": "show --json",
+    "top": "usage",
+    "role": "people roles",
+    "images": "machines image list",
+    "pull": "machines image pull",
+    **{noun.own: name for name, noun in NOUNS.items() if noun.own},
+}

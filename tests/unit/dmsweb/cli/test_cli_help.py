@@ -1,0 +1,96 @@
+"""The help fits one screen, leads to every command, and begins with examples that parse."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+import pytest
+
+from dmsweb.cli.help.table import ALIASES, NOUNS, SIDEBAR, TAUGHT, VERBS
+from dmsweb.cli.help.text import chapters, contexts_below, entries, examples_of, options_of
+from dmsweb.cli.main import cli, run
+from dmsweb.pages.navigation import SECTIONS
+
+ROOT = click.Context(cli, info_name="dms")
+
+
+def all_below(ctx):
+    for one in contexts_below(ctx):
+        yield one
+        yield from all_below(one)
+
+
+COMMANDS = {ctx.command_path: ctx for ctx in all_below(ROOT)}
+
+
+def test_the_first_screen_has_at_most_thirty_lines_of_eighty_columns(capsys):
+    assert run(["-h"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) <= 30
+    assert max(map(len, lines)) <= 80
+
+
+def test_each_word_of_the_sidebar_is_a_command():
+    words = {page.title.lower() for pages in SECTIONS.values() for page in pages} - {"home", "settings"}
+    assert words <= {*NOUNS, *VERBS}
+    assert {*SIDEBAR.split(), *TAUGHT["Get machines"]} >= set(NOUNS)
+
+
+def test_each_verb_is_listed_under_a_noun_or_as_another_name(capsys):
+    listed = {ctx.info_name for contexts in chapters(ROOT).values() for ctx in contexts}
+    assert set(VERBS) - listed - set(ALIASES) == set()
+    assert run(["help", "--all"]) == 0
+    assert "deployments rollback" in capsys.readouterr().out
+
+
+def test_every_help_begins_with_two_examples(capsys):
+    for path in COMMANDS:
+        assert run([*path.split()[1:], "-h"]) == 0
+        title, *examples = capsys.readouterr().out.splitlines()[:3]
+        assert (title, [one.startswith(f"  {path}") for one in examples]) == ("Examples:", [True, True]), path
+
+
+def parse(words):
+    """Let click read a command line down to its last verb. Raises UsageError."""
+    ctx = ROOT
+    while isinstance(group := ctx.command, click.Group):
+        names = group.list_commands(ctx)
+        at = next((at for at, word in enumerate(words) if word in names), None)
+        name, words = (names[0], words) if at is None else (words[at], words[at + 1 :])
+        ctx = group.get_command(ctx, name).make_context(name, list(words), parent=ctx)
+
+
+def test_every_example_parses(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in (
+        "token.json",
+        "context.json",
+        "key.pem",
+        "org.key",
+        "contract.json",
+        "statement.json",
+        "backups.key",
+        "site.tar",
+    ):
+        (tmp_path / name).write_text("{}")
+    wrong = []
+    for line in sorted({line for ctx in COMMANDS.values() for line in examples_of(ctx)}):
+        try:
+            parse(shlex.split(line)[1:])
+        except click.UsageError as fault:
+            wrong.append(f"{line}: {fault.format_message()}")
+    assert not wrong, "\n".join(wrong)
+
+
+def test_a_long_list_of_options_has_groups_and_no_rest():
+    for path, ctx in COMMANDS.items():
+        groups = options_of(ctx)
+        assert len(groups.get("Options", ())) <= (0 if len(groups) > 1 else 12), path
+    assert all(f"dms {key}" in COMMANDS for key in (*entries().groups, *entries().examples))
+
+
+@pytest.mark.parametrize("noun", sorted(set(NOUNS) - {"site", "people", "activity"}))
+def test_a_noun_alone_lists_what_it_has(noun, tmp_path, capsys):
+    assert run([noun, "--home", str(tmp_path)]) == 1
+    assert "no site runs" in capsys.readouterr().err
