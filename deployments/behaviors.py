@@ -20,7 +20,7 @@ from deployments.access.open.publishing import publications_coming
 from deployments.access.open.selectors import publications, publications_of
 from deployments.access.sharing.teams import demand_owner, own_team, team_set
 from deployments.engine.preview import next_step_of
-from deployments.engine.wishes import allocation_start_ask, deployment_start
+from deployments.engine.wishes import allocation_start_ask, deployment_start, grace_give
 from deployments.given import read_given
 from deployments.lifecycle.allocation.selectors import current, silent_places
 from deployments.lifecycle.version.hours import rest_end
@@ -318,15 +318,13 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
 
 @behavior(
     "/dms/node/deployment/shutdown",
-    request=messages.DeploymentRequest,
+    request=messages.ShutdownRequest,
     response=messages.DeploymentShutdownResponse,
     changes=True,
     audit="stop {ID:deployment}",
     share=Level.MANAGE,
 )
-def deployment_shutdown(
-    call: Call, request: messages.DeploymentRequest
-) -> messages.DeploymentShutdownResponse:
+def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messages.DeploymentShutdownResponse:
     """Stop a deployment in any phase; its logs and its timeline stay.
 
     A name also stops the new version that is about to replace the deployment; an id stops only that deployment.
@@ -347,6 +345,7 @@ def deployment_shutdown(
         )
     by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():
+        grace_give(deployment.instances.all(), request.grace_s)
         for row in (*(successors_of(deployment, call.invoker, call.path) if by_name else ()), deployment):
             stop_ask(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
     return messages.DeploymentShutdownResponse(ok=True)

@@ -12,6 +12,7 @@ from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, Log
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
+from deployments.spec.ensemble.workload.model import GRACE_MAX_S
 from node.actors.rules.message import Message
 
 PUBLIC_SAYS = (
@@ -159,6 +160,15 @@ class DeploymentRequest(Message):
     """A deployment, by id or name."""
 
     id: str = Field(alias="ID")
+
+
+GRACE_SAYS = "Seconds until containers on this site are killed; 0: at once. Default: as the ensemble says."
+
+
+class ShutdownRequest(DeploymentRequest):
+    """A deployment, by id or name, and the time that its containers get to end by themselves."""
+
+    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_SAYS)
 
 
 class DeploymentStatusRequest(DeploymentRequest):

@@ -238,6 +238,8 @@ class Outside:
     repository: Callable[[str, Repository], Fetched] | None = None
     # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.
     digest: Callable[[Workload], str] | None = None
+    # Returns the id of the image that has a name on this machine; empty if there is none, or nobody knows.
+    image_id: Callable[[str], str] | None = None
     # Returns what lies in a folder of the backup of a volume, for the identity with this id. Raises Refusal.
     backed_up: Callable[[Snapshot, str, int], list[BackedUp]] | None = None
 

@@ -224,7 +224,7 @@ def _id_begins(key: str) -> Q:
 def _not_found(identity: Identity, key: str) -> Refusal:
     refusal = not_found("deployment", key)
     refusal.hint = (
-        f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} get deployments lists them"
+        f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} ps --all lists them"
     )
     own = Array.objects.filter(Q(name=key) | _id_begins(key), owner=identity)
     if not bound_to(identity) and own.exists():

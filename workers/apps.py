@@ -16,7 +16,7 @@ class WorkersConfig(AppConfig):
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
         from workers.executors.registry import container_name
-        from workers.images.tags import digest_of
+        from workers.images.tags import digest_of, image_id_of
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
         from workers.probes.ports import port_holder, site_ports
@@ -47,5 +47,5 @@ class WorkersConfig(AppConfig):
         DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
         DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)
         DEPLOYMENTS.backed_up = entries_in
-        DEPLOYMENTS.digest = digest_of
+        DEPLOYMENTS.digest, DEPLOYMENTS.image_id = digest_of, image_id_of
         DEPLOYMENTS.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)

@@ -154,7 +154,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
             what = "the standby of " * action.instances[0].spare + action.subject
-            text = f"{action.reason}: retiring {what}"[:1000]
+            text = f"{action.reason}: stopping {what}"[:1000]
             record(deployment, kind, text, news=displacement(action.instances))
             if isinstance(action, actions.Drop):
                 rows.update(current=False)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 
 from django.db import transaction
+from django.db.models import F, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -39,7 +40,15 @@ from deployments.submit import deadline_seconds, refuse_unready
 Status = Allocation.Status
 
 
-def allocation_stop_ask(allocation: Allocation, *, actor: str, name: str) -> None:
+def grace_give(rows: QuerySet[Allocation], grace_s: float | None) -> None:
+    """Give the running attempts so many seconds for their stop. None leaves each the time of its ensemble."""
+    if grace_s is not None:
+        rows.filter(status=Allocation.Status.RUNNING).update(grace_s=grace_s, grace_attempt=F("attempt"))
+
+
+def allocation_stop_ask(
+    allocation: Allocation, *, actor: str, name: str, grace_s: float | None = None
+) -> None:
     """Ask for the end of an allocation. It frees its resources, and recovery does not restart it.
 
     Like every wish for a copy of a group, it holds for the whole group.
@@ -47,6 +56,7 @@ def allocation_stop_ask(allocation: Allocation, *, actor: str, name: str) -> Non
     with _wishing(allocation) as (deployment, row):
         _refuse_ended(deployment, row)
         rows = Allocation.objects.filter(pk__in=[one.pk for one in _with_group(deployment, row)])
+        grace_give(rows, grace_s)
         instances.stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
         record(
             deployment, EventKind.ALLOCATION, f"{name} asked to stop {row}"[:160], allocation=row, actor=actor

@@ -184,6 +184,10 @@ class Allocation(Recorded):
         help_text="The last lines that its node has written on the timeline, for its orchestrator.",
     )
     attempt = models.PositiveIntegerField(default=0)
+    grace_s = models.FloatField(null=True, blank=True, help_text="Somebody has given it so long to stop.")
+    grace_attempt = models.PositiveIntegerField(
+        null=True, blank=True, help_text="The attempt that has that time."
+    )
     up_at = models.DateTimeField(
         null=True,
         blank=True,

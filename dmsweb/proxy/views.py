@@ -23,7 +23,7 @@ from deployments.access.open.selectors import access_at
 from deployments.access.open.services import OPEN
 from deployments.access.open.visits import address_of, allocation_at, visit_ask
 from deployments.models import Access, Allocation, WebAddress
-from deployments.selectors import lacks_on, visible_to
+from deployments.selectors import deployment_get, lacks_on, visible_to
 from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
 from node.actors.invocation import may
@@ -109,7 +109,7 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
 def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
     """Return an allocation, or a copy of a service, of a deployment that the person may see."""
     try:
-        return allocation_meant(get_object_or_404(visible_to(identity_of(request)), pk=pk), name)[0]
+        return allocation_meant(deployment_get(identity_of(request), pk), name)[0]
     except Refusal as refusal:
         raise Http404(refusal.detail) from refusal
 

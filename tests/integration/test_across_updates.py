@@ -138,7 +138,7 @@ def test_a_version_that_crashes_at_a_provider_shows_its_last_lines(bed: Bed, tmp
         tmp_path, tree | {"allocations": {"a": version(2, works=False, failure_recovery="one_for_one")}}
     )
     told = one.cli("apply", "-f", bad, "--name", key, "--wait", check=False, timeout_s=2 * PATIENCE_S).stderr
-    assert told.endswith("== last lines of n.a~2\nversion 2\n")
+    assert told.endswith("== last lines of a~2\nversion 2\n")
     wait_for(
         lambda: len(list(one.home.glob(f"work/deployments/{key}/n.a/*/.whole"))) > 1, what="its stored log"
     )

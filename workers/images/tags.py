@@ -17,3 +17,14 @@ def digest_of(workload: Workload) -> str:
         return digest_now(ENGINE, workload)
     except ExecutorError as error:
         raise Refusal("tag_unknown", error.detail, status=409) from None
+
+
+def image_id_of(name: str) -> str:
+    """Return the id of the image that has a name on this machine; empty if there is none, or the engine is away."""
+    from workers.executors.docker.folders import ENGINE
+
+    try:
+        with ENGINE.errors("looking at an image"):
+            return str(ENGINE.client().inspect_image(name)["Id"])  # type: ignore[no-untyped-call]
+    except ExecutorError:
+        return ""

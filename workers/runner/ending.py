@@ -42,10 +42,13 @@ def stop(job: Job) -> Steps:
     allocation = job.allocation
     asked_ns = allocation.workload.stop_grace_period
     usual_s = NUMBERS.allocation_stop_grace_s if asked_ns is None else min(float(asked_ns) / 1e9, GRACE_MAX_S)
-    grace_s = stop_grace_s(allocation, timezone.now(), usual_s)
+    asked_s = allocation.grace_s if allocation.grace_attempt == allocation.attempt else None
+    grace_s = stop_grace_s(allocation, timezone.now(), usual_s if asked_s is None else asked_s)
     try:
         executor, handed_over = executor_of(allocation), False
-        if grace_s == usual_s:  # after the end of its lease there is no time for this
+        if (
+            grace_s >= usual_s or 0 < grace_s == asked_s
+        ):  # a kill, or the end of its lease, leaves no time for this
             handed_over = names.hand_over(job)
             before_stop(job, executor, grace_s)
             grace_s = stop_grace_s(allocation, timezone.now(), grace_s)

@@ -20,10 +20,9 @@ from capabilities.rules.times import DAY_S
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
 from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.formats.answers import NEVER_HTTP
 from node.pages.live import changed
 
-# Servers of other protocols write an error about a request in HTTP, or even a warning about an attack.
-NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 8443, 9092, 9042, 11211, 27017))
 ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
 SAYS = b"HTTP/"
 # Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.

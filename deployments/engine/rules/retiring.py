@@ -150,7 +150,7 @@ def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     for node, successors in grouped(prepared, lambda one: one.node).items():
         for one, why in _in_way_of_node(facts, node, successors):
             reasons.setdefault(
-                one, "its successor is prepared" + (f", and {why}" if facts.update and why else "")
+                one, "the new one is prepared" + (f", and {why}" if facts.update and why else "")
             )
     for text, instances in grouped((one for one in reasons if not one.retired), reasons.__getitem__).items():
         yield Retire(text, instances)

@@ -60,7 +60,7 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
         replacing = facts.predecessors or not all(one.current for one in held)
         yield Prepare("what they replace still runs" if replacing else "they wait for others", held)
     if not facts.unprepared and any(not one.stopping for one in facts.predecessors):
-        yield StopPredecessors(earlier_releases.unprepared(facts) or "its successor is prepared")
+        yield StopPredecessors(earlier_releases.unprepared(facts) or "the new one is prepared")
 
 
 def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
@@ -109,7 +109,7 @@ def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
     beside = facts.in_phase(*BESIDE)
     taking = tuple(one for one in beside if turns.passed(facts, one, now) or not facts.serving(one.name))
     if before := tuple(facts.current[one.name] for one in taking if facts.serving(one.name)):
-        yield Retire("its successor is up", before)
+        yield Retire("the new one is up", before)
     if taking:
         yield SwitchOver("they are up" if before else "what they replace has ended", taking)
 

@@ -22,7 +22,7 @@ from deployments.engine.wishes import (
 )
 from deployments.lifecycle.allocation.rules.usage import refuse_too_many, step_for
 from deployments.lifecycle.allocation.selectors import current, histories, silent_places
-from deployments.messages import SILENT_SAYS
+from deployments.messages import GRACE_SAYS, SILENT_SAYS
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -33,6 +33,7 @@ from deployments.selectors import (
     deployment_get,
     with_version,
 )
+from deployments.spec.ensemble.workload.model import GRACE_MAX_S
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.capability.rules.money import ABOVE_LIMIT
@@ -66,6 +67,12 @@ class AllocationControlRequest(Message):
         alias="AllocationName",
         description="Name of the allocation, or `node.allocation`. It may be empty if the deployment has only one.",
     )
+
+
+class AllocationStopRequest(AllocationControlRequest):
+    """An allocation, and the time that its container gets to end by itself."""
+
+    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_SAYS)
 
 
 class AllocationControlResponse(Message):
@@ -127,16 +134,16 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
 
 @behavior(
     "/dms/node/allocation/stop",
-    request=AllocationControlRequest,
+    request=AllocationStopRequest,
     response=AllocationControlResponse,
     changes=True,
     audit="stop [{AllocationName:service} of ]{ID:deployment}",
     share=Level.MANAGE,
 )
-def allocation_stop(call: Call, request: AllocationControlRequest) -> AllocationControlResponse:
+def allocation_stop(call: Call, request: AllocationStopRequest) -> AllocationControlResponse:
     """Stop one allocation for good. After its last allocation, the deployment is completed."""
     found = _find(call, request)
-    allocation_stop_ask(found, actor=call.invoker.did, name=call.invoker.name)
+    allocation_stop_ask(found, actor=call.invoker.did, name=call.invoker.name, grace_s=request.grace_s)
     return _accepted(found)
 
 

@@ -152,7 +152,7 @@ def _demand_ended(deployment: Deployment) -> None:
             "deployment_not_ended",
             f"{deployment.name} is {status}: only a Completed or Failed deployment can be deleted",
             status=409,
-            hint=f"{DMS} shutdown {deployment.pk[:8]} ends it",
+            hint=f"{DMS} stop {deployment.pk[:8]} ends it",
         )
 
 

@@ -56,7 +56,7 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
     The answer comes when the version has been checked. If it does not get ready, the deployment goes back by itself.
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    change = _forth(call, deployment, read_given(request.ensemble, strict=request.strict), pull=request.pull)
+    change = _forth(call, deployment, read_given(request.ensemble, strict=request.strict), request)
     return applied(call, change, request)
 
 
@@ -93,8 +93,13 @@ def deployment_scale(call: Call, request: messages.ScaleRequest) -> messages.Upd
     return applied(call, change, request, f"scale {note}")
 
 
-def _forth(call: Call, deployment: Deployment, given: Given, *, pull: bool) -> Change:
-    counts = Counts.TAGS if pull else Counts.SECRETS
+def _forth(
+    call: Call,
+    deployment: Deployment,
+    given: Given,
+    asked: messages.UpdateRequest | messages.ChangePlanRequest,
+) -> Change:
+    counts = Counts.TAGS if asked.pull else Counts.SECRETS
     return change_of(
         deployment,
         call.invoker,
@@ -102,6 +107,7 @@ def _forth(call: Call, deployment: Deployment, given: Given, *, pull: bool) -> C
         source=given.text,
         parsed=given.parsed,
         counts=counts,
+        recreate=asked.recreate,
     )
 
 
@@ -163,7 +169,7 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
     given = read_given(request.ensemble, strict=request.strict)
     name = request.name or name_of(given.parsed.required())
     if found := found or selectors.applied_to(call.invoker, name, call.path):
-        return planned(_choose(_forth(call, found, given, pull=request.pull), request.machines))
+        return planned(_choose(_forth(call, found, given, request), request.machines))
     demand_secrets(call.invoker, given.parsed.required())
     machines = Machines.meant(request.machines, call.source)
     answer = _answer(name, outlook_of_first(call.invoker, call.node, given, name, machines))

@@ -24,6 +24,7 @@ SPREAD_SAYS = "Whether the copies of these services go to different machines. De
 KEEP_SAYS = (
     "A rollback keeps the numbers of copies, and by default passes over versions that only changed those."
 )
+RECREATE_SAYS = "The services that get new containers, although nothing of them differs."
 SKIP_SAYS = "A rollback runs no completed task again."
 Replicas = dict[str, Annotated[int, Field(ge=0, le=SERVICE_COPIES.most, strict=True)]]
 
@@ -60,6 +61,7 @@ class UpdateRequest(ChangeOptions):
     id: str = Field(alias="EnsembleID")
     ensemble: str | dict[str, Any] = Field(alias="Ensemble", description=ENSEMBLE_SAYS)
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
+    recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_SAYS)
     strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
 
 
@@ -113,6 +115,7 @@ class ChangePlanRequest(Message):
     replicas: Replicas | None = Field(None, alias="Replicas", min_length=1, description=REPLICAS_SAYS)
     spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
+    recreate: list[str] = Field(default_factory=list, alias="Recreate", description=RECREATE_SAYS)
     strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."

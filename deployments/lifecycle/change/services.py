@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -65,6 +66,7 @@ def change_of(
     source: str,
     parsed: Parsed | None = None,
     counts: Counts = Counts.SECRETS,
+    recreate: Collection[str] = (),
 ) -> Change:
     """Check an ensemble as the next version. Raise Refusal if it could never run, or if its author may not write it."""
     refuse_change(deployment)
@@ -89,7 +91,7 @@ def change_of(
         for one in volumes_told(owner, config, deployment.name)
         if one.name not in known
     ]
-    made = revised(deployment, config, counts)
+    made = revised(deployment, config, counts, recreate)
     found = with_files(owner, difference(wanted, made.ensemble, causes=made.causes))
     if found and deployment.update_id:
         found = with_unreached(found, _behind(deployment))

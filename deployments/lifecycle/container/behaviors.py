@@ -16,7 +16,7 @@ from deployments.lifecycle.container.messages import (
 )
 from deployments.lifecycle.container.rules import allocation_id, name_for, started_alone, tree
 from deployments.lifecycle.container.selectors import external_item, external_rows, find, own_item, own_rows
-from deployments.messages import DeploymentRequest
+from deployments.messages import ShutdownRequest
 from deployments.rules.sharing import Level
 from deployments.selectors import demand_on
 from deployments.submit import deployment_submit
@@ -78,7 +78,7 @@ def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopRe
     demand_on(call.invoker, allocation.deployment, call.path)
     alone = started_alone(allocation.deployment.metadata) or allocation.deployment.allocations.count() == 1
     if alone:
-        deployment_shutdown(call, DeploymentRequest(id=allocation.deployment_id))
+        deployment_shutdown(call, ShutdownRequest(id=allocation.deployment_id))
     else:
         allocation_stop_ask(allocation, actor=call.invoker.did, name=call.invoker.name)
     return ContainerStopResponse(

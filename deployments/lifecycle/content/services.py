@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from uuid import UUID
@@ -22,7 +22,7 @@ from deployments.lifecycle.content.earlier import (
     with_earlier_files,
 )
 from deployments.lifecycle.content.files import Comparison
-from deployments.lifecycle.content.tags import Tags, follows_tag, has_tag, with_pin
+from deployments.lifecycle.content.tags import Tags, built_again, follows_tag, has_tag, with_pin
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.states import Desired
@@ -38,7 +38,7 @@ class Counts(Enum):
     """The things that count as a change beside the members of an allocation and the content of its files."""
 
     NOTHING = auto()  # as for `scale` and `move`
-    SECRETS = auto()  # a new value of a secret
+    SECRETS = auto()  # a new value of a secret, and an image that was built again by hand
     TAGS = auto()  # that, and a tag that has moved
     EARLIER_IMAGE = auto()  # the ensemble is that of an earlier version, which may have run another image
 
@@ -60,8 +60,16 @@ def pulled(owner: Identity, ensemble: Ensemble) -> Ensemble:
     return replace(ensemble, allocations=specs)
 
 
-def revised(deployment: Deployment, ensemble: Ensemble, counts: Counts = Counts.SECRETS) -> Revised:
-    """Return the ensemble as the next version stores it. Raise Refusal if a registry does not tell."""
+def revised(
+    deployment: Deployment,
+    ensemble: Ensemble,
+    counts: Counts = Counts.SECRETS,
+    recreate: Collection[str] = (),
+) -> Revised:
+    """Return the ensemble as the next version stores it. Raise Refusal if a registry does not tell.
+
+    The services in `recreate` change in any case.
+    """
     versions = [deployment.version_id]
     if deployment.update_id is not None:  # the instances of that one may still run
         versions += deployment.updates.filter(pk=deployment.update_id).values_list("previous", flat=True)
@@ -70,6 +78,8 @@ def revised(deployment: Deployment, ensemble: Ensemble, counts: Counts = Counts.
     specs, causes = {}, {}
     for name, given in ensemble.allocations.items():
         compared = [one.allocations[name] for one in (wanted, *others)]
+        if given.service in recreate and any(one.same for one in compared):
+            compared = [Compared(compared[0].spec, causes=["somebody has asked for a new container"])]
         same = next((one for one in compared if one.same), None)
         specs[name] = same.spec if same else revision.new(given, compared[0].spec)
         if not same and compared[0].causes:
@@ -178,6 +188,8 @@ class Revision:
         images = [Ran.parse(row.image) for row in rows if row.image]
         if self._counts is Counts.TAGS and has_tag(given):
             causes += self._tags.moved(spec, images)
+        if self._counts is Counts.SECRETS and built_again(spec, rows):
+            causes.append(f"the image {spec.workload.image} was built again")
         if self._counts is Counts.EARLIER_IMAGE and self._ran_another(spec, old, images):
             causes.append("that version ran another image")
         if causes:

@@ -14,6 +14,7 @@ from typing import Final
 from capabilities.connections import disconnect
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
 from deployments.outside import OUTSIDE
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.names import is_image
@@ -23,6 +24,8 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER, OWN, PULLED, Ran
 from deployments.storage.secret.rules.registries import HUB, login_for, registry_of
 from deployments.storage.secret.services import registries_of, values_of
+from node.models import Image
+from node.workers.rules import is_here
 
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
@@ -53,9 +56,24 @@ def follows_tag(spec: AllocationSpec) -> bool:
 def has_tag(spec: AllocationSpec) -> bool:
     """Say whether a registry may have another image for an allocation as its author wrote it."""
     workload = spec.workload
-    image = workload.image
-    fixed = "@" in image or image.startswith((OWN, BUILT)) or ID.fullmatch(image)
-    return spec.executor == "docker" and workload.pull_policy != NEVER and bool(workload.build or not fixed)
+    moves = bool(workload.build or not _is_fixed(workload.image))
+    return spec.executor == "docker" and workload.pull_policy != NEVER and moves
+
+
+def _is_fixed(image: str) -> bool:
+    return bool("@" in image or image.startswith((OWN, BUILT)) or ID.fullmatch(image))
+
+
+def built_again(spec: AllocationSpec, instances: Sequence[Allocation]) -> bool:
+    """Say whether somebody has given the name of an allocation's image to another one, on the host node by hand.
+
+    An image that the site has pulled for other work does not count.
+    """
+    if spec.executor != "docker" or spec.workload.build or _is_fixed(spec.workload.image):
+        return False
+    ran = {Ran.parse(row.image).image_id for row in instances if row.image and is_here(row.node_id)}
+    now = OUTSIDE.image_id(spec.workload.image) if ran and OUTSIDE.image_id else ""
+    return bool(now and ran - {now}) and not Image.objects.filter(image_id=now, brought=True).exists()
 
 
 class Tags:

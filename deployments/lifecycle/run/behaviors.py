@@ -37,6 +37,9 @@ class RunRequest(Message):
     environment: Words = Field(alias="Environment", description="KEY=VALUE, as in an ensemble.")
     results: Words = Field(alias="Results", description="Paths that the site keeps after the end.")
     stdin: bool = Field(False, alias="Stdin", description="The command waits for its standard input.")
+    tty: bool = Field(
+        False, alias="TTY", description="The command gets a terminal, to which `exec` attaches."
+    )
     no_dependencies: bool = Field(
         False, alias="NoDependencies", description="Run it even if what the service depends on is not ready."
     )
@@ -80,6 +83,7 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         environment=request.environment,
         results=request.results,
         stdin=request.stdin,
+        tty=request.tty,
     )
     given = one_off_given(
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies

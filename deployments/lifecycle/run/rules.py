@@ -26,6 +26,7 @@ class Command:
     environment: Sequence[str] = ()
     results: Sequence[str] = ()
     stdin: bool = False
+    tty: bool = False
 
 
 def service_in(ensemble: Ensemble, name: str) -> AllocationSpec:
@@ -100,8 +101,8 @@ def _workload(service: Workload, command: Command, of: str) -> Workload:
         in_networks=tuple(entry.for_another for entry in service.in_networks),
         network_aliases=(),
         mac_address="",
-        stdin_open=False,
-        tty=False,
+        stdin_open=command.tty,
+        tty=command.tty,
         restart_policy="",
         keep_container=None,
         # As in Compose, a one-off runs only the `post_start` hooks.

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any, NotRequired, TypedDict
 
+# Servers of other protocols have no web address. They would log a request in HTTP as an error, or as an attack.
+NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 8443, 9092, 9042, 11211, 27017))
+
 
 class GivenPort(TypedDict):
     """A public port of an allocation. Without an `address` it listens on all."""
@@ -48,6 +51,7 @@ class DeploymentRow(TypedDict, total=False):
     owner_name: str
     status: str
     desired: str
+    version: int
     outcome: str
     reason: str
     reasons: list[Reason]
@@ -69,6 +73,7 @@ class AllocationRow(TypedDict, total=False):
     id: str
     name: str
     service: str
+    copy_of: str
     ensemble_node: str
     instance: str
     current: bool

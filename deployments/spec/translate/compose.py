@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from difflib import get_close_matches
 from itertools import accumulate
 
@@ -105,11 +105,15 @@ def translate(
 
 @dataclass(frozen=True, slots=True)
 class Outline:
-    """The name of a project, and its services of all profiles. `unchosen` are those of other profiles."""
+    """The name of a project, and its services of all profiles. `unchosen` are those of other profiles.
+
+    `tree` has all that the files say, merged and with the values of their variables.
+    """
 
     name: str
     services: tuple[str, ...]
     unchosen: frozenset[str] = frozenset()
+    tree: Mapping | None = field(default=None, compare=False)
 
 
 def outline(
@@ -131,7 +135,9 @@ def outline(
     services = model.tree.items.get("services")
     named = services.items if isinstance(services, Mapping) else {}
     whole = {name: node for name, node in named.items() if isinstance(node, Mapping)}
-    return Outline(model.name.plain, tuple(named), frozenset(whole.keys() - _wanted(whole, profiles)))
+    return Outline(
+        model.name.plain, tuple(named), frozenset(whole.keys() - _wanted(whole, profiles)), model.tree
+    )
 
 
 def _translated(

@@ -125,7 +125,7 @@ def _in_use(row: Image, users: Users) -> Refusal:
         hint="shut down the deployment that uses it, and delete it if it keeps its containers; "
         "or remove the container",
         reasons=tuple(
-            Reason("used", f"{name} uses it", name, hint=f"{DMS} shutdown {name[:8]}")
+            Reason("used", f"{name} uses it", name, hint=f"{DMS} stop {name[:8]}")
             for name in users.allocations[:SHOWN]
         ),
     )

@@ -57,7 +57,7 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
             if only_later
             else "first shut down the deployment that mounts it, or that waits to",
             reasons=tuple(
-                Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
+                Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} stop {name[:8]}")
                 for name in users.allocations[:SHOWN]
             ),
         )

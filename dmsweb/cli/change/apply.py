@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+
 import click
 
 from deployments.spec.ensemble.parse import has_schedule
@@ -68,7 +70,21 @@ def apply(
         payload = {"Ensemble": text, "Name": name, "Replace": True, "DeadlineSeconds": how.deadline}
         schedule_set(session, payload | machines(own=own_machines) | {"DryRun": how.dry_run}, yes=how.yes)
         return
-    plan = session.call(f"{UPDATE}/plan", payload | {"Name": name})
+    apply_text(session, name, payload, warnings, how, base=base, backup=backup)
+
+
+def apply_text(
+    session: Session,
+    name: str,
+    payload: dict[str, object],
+    warnings: Sequence[Mapping[str, object]],
+    how: How,
+    *,
+    base: int | None = None,
+    backup: bool = False,
+) -> None:
+    """Show the plan for an ensemble whose files are uploaded, and make the version or the deployment."""
+    plan = session.call("/dms/node/deployment/update/plan", payload | {"Name": name})
     tell_plan(session, plan, how)
     if plan["ID"]:
         if backup and plan["Changed"]:
@@ -78,5 +94,6 @@ def apply(
         return
     if base:
         raise click.UsageError(f"--base names a version, but you have no deployment called {plan['Name']}")
+    payload.pop("Recreate", None)
     payload |= {"Name": plan["Name"], "Note": how.note, "DeadlineSeconds": how.deadline}
     submit(session, payload, warnings, yes=how.yes, timeout=how.timeout if how.wait else None)

@@ -33,13 +33,13 @@ _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
 def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: How) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/scale."""
     named = "" if "=" in words[0] else words[0]
-    asked = {"Replicas": _counts(words[1:] if named else words), "Spread": spread}
+    asked = {"Replicas": counts_of(words[1:] if named else words), "Spread": spread}
     plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, named), **asked})
     tell_plan(session, plan, how)
     carry_out(session, f"{UPDATE}/scale", {"ID": plan["ID"]} | asked, plan, how)
 
 
-def _counts(words: tuple[str, ...]) -> dict[str, int]:
+def counts_of(words: tuple[str, ...]) -> dict[str, int]:
     """Return the number of copies for each service."""
     found: dict[str, int] = {}
     for word in words or ("",):

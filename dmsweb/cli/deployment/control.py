@@ -37,6 +37,17 @@ _wait = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout = click.option(
     "--timeout", type=Seconds(0), default=120.0, help="With --wait: seconds to wait; then exit code 3."
 )
+grace_option = click.option(
+    "--grace",
+    "-t",
+    type=Seconds(0),
+    help="Seconds until the containers are killed. On other sites, the time of the file counts.",
+)
+
+
+def _graced(grace: float | None) -> dict[str, float]:
+    """Return the member for `--grace`. Sites before release 0.4 refuse it."""
+    return {} if grace is None else {"GraceSeconds": grace}
 
 
 @verb("shutdown", help="Stop a deployment; its logs and its timeline stay.")
@@ -61,8 +72,8 @@ def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> Non
         _stop(session, deployment, wait, timeout)
 
 
-def _stop(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment})
+def _stop(session: Session, deployment: str, wait: bool, timeout: float, grace: float | None = None) -> None:
+    answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment, **_graced(grace)})
     if wait:
         _await_end(session, deployment, timeout, answer)
     said = _ended_words(answer) if wait else ACTIONS["stop"].done
@@ -129,14 +140,23 @@ def _ended_words(answer: dict[str, Any]) -> str:
 @click.option(
     "--timeout", type=Seconds(0), default=120.0, help="Seconds to wait for its stop; then exit code 3."
 )
+@grace_option
 def delete(
-    session: Session, deployment: str, stops: bool, volumes: bool, dry_run: bool, timeout: float
+    session: Session,
+    deployment: str,
+    stops: bool,
+    volumes: bool,
+    dry_run: bool,
+    timeout: float,
+    grace: float | None,
 ) -> None:
     """Invoke /dms/node/deployment/delete."""
     if not deployment:
         deployment = meant(session, "")
         refuse_anothers(session, deployment)
-    answer = _delete(session, deployment, stops=stops, volumes=volumes, dry_run=dry_run, timeout=timeout)
+    answer = _delete(
+        session, deployment, stops=stops, volumes=volumes, dry_run=dry_run, timeout=timeout, grace=grace
+    )
     session.show(answer, lambda out: None)
 
 
@@ -167,7 +187,14 @@ def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: flo
 
 
 def _delete(
-    session: Session, deployment: str, *, stops: bool, volumes: bool, dry_run: bool, timeout: float
+    session: Session,
+    deployment: str,
+    *,
+    stops: bool,
+    volumes: bool,
+    dry_run: bool,
+    timeout: float,
+    grace: float | None = None,
 ) -> dict[str, Any]:
     """Delete a deployment, tell people what went with it, and return the site's answer."""
     name = deployment if session.json else called(session, deployment)
@@ -176,7 +203,7 @@ def _delete(
         # Nothing is stopped for somebody who may not delete it.
         payload["ID"] = key = session.call(DELETE, payload | {"DryRun": True})["ID"]
         try:
-            stopping = session.call("/dms/node/deployment/shutdown", {"ID": deployment})
+            stopping = session.call("/dms/node/deployment/shutdown", {"ID": deployment, **_graced(grace)})
         except Refusal as refusal:
             if refusal.code != "deployment_not_running":
                 raise
@@ -305,13 +332,15 @@ def _asked(answer: dict[str, Any], action: str) -> str:
 @deployment_and_services
 @_wait
 @_timeout
-def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
+@grace_option
+def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float, grace: float | None) -> None:
     """Invoke /dms/node/deployment/shutdown, or /dms/node/allocation/stop for each allocation."""
     deployment, services = meant_with_services(session, words)
+    wait |= grace is not None  # as in Docker, whose option this is
     if not services:
-        _stop(session, deployment, wait, timeout)
+        _stop(session, deployment, wait, timeout, grace)
         return
-    answers = _stop_each(session, deployment, copies_of(session, deployment, services))
+    answers = _stop_each(session, deployment, copies_of(session, deployment, services), grace)
     keys, began = [one["AllocationID"] for one in answers], time.monotonic()
     answer = answers[0] | ({"AllocationIDs": keys} if len(keys) > 1 else {})
     for key in keys if wait else ():
@@ -330,13 +359,17 @@ def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -
     session.show(answer, lambda out: out.line("\n".join(said)))
 
 
-def _stop_each(session: Session, deployment: str, names: list[str]) -> list[dict[str, Any]]:
+def _stop_each(
+    session: Session, deployment: str, names: list[str], grace: float | None
+) -> list[dict[str, Any]]:
     """Stop those of the allocations that run. Raises Refusal if none does."""
     answers = []
     for name in names:
         try:
             answers.append(
-                session.call("/dms/node/allocation/stop", {"ID": deployment, "AllocationName": name})
+                session.call(
+                    "/dms/node/allocation/stop", {"ID": deployment, "AllocationName": name, **_graced(grace)}
+                )
             )
         except Refusal as refusal:
             if refusal.code != "allocation_not_running" or (name == names[-1] and not answers):

@@ -146,7 +146,7 @@ def submit(
     if timeout is None:
         warnings = [*warnings, *tell_placement(session, accepted.get("Warnings", []))]
         answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told
-        progress = f"is submitted; {DMS} show {deployment_id[:8]} shows its progress"
+        progress = f"is submitted; {DMS} show {deployment_id[:8]} shows its progress and its address"
         session.show(
             answer, lambda out: out.line(f"{deployment_id}\n{called(session, deployment_id)} {progress}")
         )

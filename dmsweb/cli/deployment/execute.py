@@ -62,6 +62,10 @@ class ExecCommand(WithCommand):
 @click.option(
     "--user", "-u", default="", help="User inside the container (docker only); default: the workload's user."
 )
+@click.option(
+    "--env", "-e", "variables", multiple=True, metavar="K[=V]", help="Set a variable. May be repeated."
+)
+@click.option("--workdir", "-w", default="", metavar="DIR", help="Run it in this folder; that needs a shell.")
 def execute(
     session: Session,
     deployment: str,
@@ -70,12 +74,14 @@ def execute(
     tty: bool | None,
     no_tty: bool,
     user: str,
+    variables: tuple[str, ...],
+    workdir: str,
 ) -> None:
     """Invoke /dms/node/allocation/exec and run the session. Exit with 125 if dms fails, not the command."""
     ctx = click.get_current_context()
     typed = split_of(ctx)
     use_tty = (bool(tty) or (sys.stdin.isatty() and sys.stdout.isatty())) and not no_tty and not session.json
-    payload = {"Command": typed.command} | terminal_members(use_tty)
+    payload = {"Command": _command(typed.command, variables, workdir)} | terminal_members(use_tty)
     if user:
         payload["User"] = user
     try:
@@ -93,6 +99,18 @@ def execute(
         session.output.problem(document)
         code = EXIT_OURS
     session.exit(code)
+
+
+def _command(words: list[str], variables: Sequence[str], workdir: str) -> list[str]:
+    """Return a command with its variables and folder. The image's own programs set them, so every site runs it."""
+    given = [
+        one if "=" in one else f"{one}={os.environ[one]}"
+        for one in variables
+        if "=" in one or one in os.environ
+    ]
+    if given:
+        words = ["env", *given, *(words or ["sh"])]
+    return ["sh", "-c", 'cd -- "$0" && exec "$@"', workdir, *(words or ["sh"])] if workdir else words
 
 
 def _names_allocation(session: Session, deployment: str, typed: Split) -> bool:

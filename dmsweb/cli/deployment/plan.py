@@ -58,7 +58,7 @@ def _drain_line(answer: dict[str, Any]) -> str:
     if answer["Drained"]:
         return "drained: nothing runs on the node"
     stopping = f", {answer['Stopping']} deployments are being stopped" if answer["Stopping"] else ""
-    return f"draining: {answer['Allocations']} allocations still run{stopping}; {DMS} get nodes shows when it is done"
+    return f"draining: {answer['Allocations']} allocations still run{stopping}; {DMS} machines shows when it is done"
 
 
 @verb(

@@ -15,10 +15,10 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.answers import DeploymentRow
+from deployments.spec.formats.compose_names import DOTENV, NAMES
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.compose_names import DOTENV, NAMES
 
 if TYPE_CHECKING:
     from deployments.spec.translate import Outline
@@ -42,6 +42,7 @@ class Project:
     name: str = ""
     profiles: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+    directory: Path | None = None
     prefix: str = ""
     staying: tuple[str, ...] = ()
 
@@ -74,7 +75,9 @@ def meant(session: Session, deployment: str) -> str:
         return session.project()
     project = project_here(session)
     if project is None:
-        raise click.UsageError(f"name the deployment, which {DMS} ls lists; this folder has no compose file")
+        raise click.UsageError(
+            f"name the deployment, which {DMS} ps --all lists; this folder has no compose file"
+        )
     return project.name
 
 

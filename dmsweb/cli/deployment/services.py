@@ -73,10 +73,11 @@ def copies_of(session: Session, deployment: str, names: Sequence[str]) -> list[s
 )
 @deployment_and_services
 @click.option("--all", "-a", "everything", is_flag=True, help="Also list what has ended or was replaced.")
+@click.option("--services", "only_names", is_flag=True, help="Print only the names of the services.")
 @only_ids
-def ps(session: Session, words: tuple[str, ...], everything: bool, quiet: bool) -> None:
+def ps(session: Session, words: tuple[str, ...], everything: bool, only_names: bool, quiet: bool) -> None:
     """Print a line for each deployment or instance. With --json, a deployment has its `allocations`."""
-    if not words and session.project is None:
+    if not (words or only_names) and session.project is None:
         project = project_here(session)
         if project is None or not exists(session, project.name):
             print_deployments(session, PORTS, ended=everything, quiet=quiet)
@@ -88,9 +89,11 @@ def ps(session: Session, words: tuple[str, ...], everything: bool, quiet: bool) 
     rows = [row for row in placed if everything or row["status"] in UNENDED]
 
     def people(out: Output) -> None:
-        if quiet:
-            for row in rows:
-                out.line(row["id"])
+        if quiet or only_names:
+            for word in dict.fromkeys(
+                row["id"] if quiet else row.get("copy_of") or row["name"] for row in rows
+            ):
+                out.line(word)
             return
         said = (document["name"], state_word(document), f"of {document['owner_name']}", document["reason"])
         out.line(textwrap.fill("  ".join(said), WIDTH, subsequent_indent="  "))

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
-from deployments.spec.formats.answers import AllocationRow, GivenPort, Reason
+from deployments.spec.formats.answers import NEVER_HTTP, AllocationRow, GivenPort, Reason
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
+from dmsweb.pages.wording.rules.terms import without_groups
 from node.machine.rules.binding import written
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word, word_of
@@ -80,6 +81,21 @@ def _public_line(key: str, one: dict[str, Any]) -> str:
     return f"public: {one['words']}; {DMS} publish {key[:8]} {one['allocation']} {one['port']} --to login ends that"
 
 
+def address_lines(session: Session, rows: Iterable[AllocationRow]) -> list[str]:
+    """Return the web addresses of the running services. Each leads through the site's login."""
+    pages = {
+        (row.get("copy_of") or row["name"].rpartition(".")[2], port): row["deployment_id"]
+        for row in rows
+        if row["status"] == "running" and row["type"] == "service"
+        for port in row.get("exposed", ())
+        if port not in NEVER_HTTP
+    }
+    return [
+        f"web address of {service}: {session.client.url}/deployments/{key[:8]}/open/{service}/{port}/"
+        for (service, port), key in pages.items()
+    ]
+
+
 def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
@@ -127,12 +143,15 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             out.line(f"price: {price}")
         for one in document.get("public", ()):
             out.line(_public_line(document["id"], one))
+        for line in address_lines(session, document["allocations"]):
+            out.line(line)
         next_step(out, document["reasons"])
         for warning in document.get("warnings", ()):
             out.line(_warning_line(warning))
+        groups = {item["ensemble_node"] for item in document["allocations"]}
         rows = [
             [
-                item["name"] + round_of(item),
+                without_groups(item["name"], groups) + round_of(item),
                 where(item),
                 word_of(item.get("standing") or item["status"]),
                 # The person who stopped it wants to know that it had no time to end by itself.
@@ -143,16 +162,19 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             ]
             for item in document["allocations"]
         ]
-        out.table(table(["allocation", "on", "status", "", "health", "address", "ports"], rows))
+        out.table(table(["service", "on", "status", "", "health", "address", "ports"], rows))
         for item in document["allocations"]:
             for note in filter(None, [item.get("awaits"), *item.get("notes", "").splitlines()]):
-                out.line(f"{item['name']}{round_of(item)}: {note}")
+                out.line(without_groups(f"{item['name']}{round_of(item)}: {note}", groups))
             if size := item.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 out.line(f"{item['name']}: its container keeps {show_bytes(size)} of files; {frees}")
         parts_table(out, document["shares"])
         out.table(
-            table(["when", "event"], [[moment(item["at"]), item["text"]] for item in document["events"]])
+            table(
+                ["when", "event"],
+                [[moment(one["at"]), without_groups(one["text"], groups)] for one in document["events"]],
+            )
         )
 
     session.show(document, people)

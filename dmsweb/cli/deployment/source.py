@@ -40,7 +40,9 @@ class Source:
 
     def found(self, session: Session) -> ComposeFiles | None:
         """Return the files that these options mean; None if there are none."""
-        return ComposeFiles.find(self.files, self.profiles, self.env_files, session.output.log)
+        return ComposeFiles.find(
+            self.files, self.profiles, self.env_files, session.output.log, typed_project().directory
+        )
 
 
 def source_options(command: Callable[..., Any]) -> Callable[..., Any]:

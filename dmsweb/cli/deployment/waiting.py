@@ -12,7 +12,8 @@ from deployments.spec.formats.answers import AllocationRow, DeploymentRow
 from deployments.spec.formats.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import next_step, state_word, tell_placement
+from dmsweb.cli.deployment.show import address_lines, next_step, state_word, tell_placement
+from dmsweb.pages.wording.rules.terms import without_groups
 
 TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
@@ -46,7 +47,9 @@ class Steps:
         for event in self._session.pages(self._path, start=self._told):
             # A deployment of one allocation fails in the same words.
             if event["text"] != self._last:
-                self._session.output.log(f"  {event['text']}")
+                self._session.output.log(
+                    f"  {without_groups(event['text'], _group_of(event['allocation_id']))}"
+                )
             self._last = event["text"]
             self._told += 1
             self._said_at = time.monotonic()
@@ -63,6 +66,11 @@ class Steps:
         rows = [row for row in _allocations(self._session, self._key) if not _is_up(row)]
         steps = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return "; ".join(filter(None, [document["reason"], *steps])) or state_word(document).lower()
+
+
+def _group_of(allocation_id: str | None) -> list[str]:
+    """Return the ensemble node in the id of an allocation."""
+    return [allocation_id.partition("_")[2].partition(".")[0]] if allocation_id else []
 
 
 def wait_for(session: Session, deployment_id: str, timeout_s: float, told: int = 0) -> DeploymentRow:
@@ -105,7 +113,7 @@ def tell_end(
         document = wait_for(session, deployment_id, timeout, told)
     except KeyboardInterrupt:
         session.output.log(
-            f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} shutdown stops it"
+            f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} stop stops it"
         )
         raise
     answer: dict[str, object] = {
@@ -117,8 +125,12 @@ def tell_end(
     if placement := tell_placement(session, document.get("warnings", [])):
         answer["warnings"] = [*more.get("warnings", ()), *placement]
 
+    runs = document["status"] == "Running" and not document["only_tasks"]
+
     def people(out: Output) -> None:
         out.line(f"{document['name']}  {state_word(document)}  {document['reason']}\n{deployment_id}")
+        for line in address_lines(session, _services(session, deployment_id) if runs else ()):
+            out.line(line)
         next_step(out, document["reasons"])
 
     session.show(answer, people)
@@ -133,7 +145,7 @@ def tell_end(
         last_lines(session, document)
         if document["status"] != "Failed":
             session.output.log(
-                f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} shutdown stops it"
+                f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} stop stops it"
             )
         if succession := document.get("succession"):
             session.output.log(succession["words"])
@@ -159,7 +171,7 @@ def last_lines(session: Session, document: DeploymentRow) -> None:
             text = b"".join(safe.text(chunk) for chunk in chunks).decode("utf-8", "replace").rstrip()
         except Refusal as refusal:
             text = f"(its log cannot be read: {refusal.detail})"
-        name = f"{row['ensemble_node']}.{row['name']}"
+        name = row["name"]
         session.output.log(f"== last lines of {name}\n{text}" if text else f"== {name} has written nothing")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import replace
 
 import click
@@ -25,11 +25,28 @@ class Deployed:
         self._specs = list(self._document["ensemble"]["V1"]["allocations"].items()) if self._document else []
         self._prefix = self._project.name.rpartition("/")[2].lower()
 
-    def adopt(self) -> None:
-        """Have the files read so that deployed services of other profiles stay, and volumes keep their data."""
+    @property
+    def source(self) -> str:
+        """The text of its wanted version."""
+        if not self._document:
+            return ""
+        asked = {"deployment": self._document["id"], "number": self._document["version"]}
+        key = self._session.get("/versions/", **asked)["items"][0]["id"]
+        return str(self._session.get(f"/versions/{key}/")["source"])
+
+    @property
+    def of_other_profiles(self) -> set[str]:
+        """Its services that no chosen profile has."""
+        return set(self._other_profiles())
+
+    def adopt(self, named: Iterable[str] = ()) -> None:
+        """Have the files read so that deployed services of other profiles stay, and volumes keep their data.
+
+        The `named` services count whatever their profiles are.
+        """
         mounted = (volume.get("src", "") for _, spec in self._specs for volume in spec.get("volume", ()))
         prefix = "" if self._of_files(mounted) else self._prefix
-        staying = tuple(self._other_profiles().values())
+        staying = (*self._other_profiles().values(), *named)
         click.get_current_context().meta[PROJECT] = replace(self._project, prefix=prefix, staying=staying)
 
     def tell_former_volumes(self, *, yes: bool) -> None:
@@ -50,14 +67,13 @@ class Deployed:
         if not yes:
             confirm("Begin with empty volumes?", code="former_volumes")
 
-    def ended(self) -> dict[str, tuple[int, int]]:
-        """Return the version and the attempt of each instance of the chosen profiles that has ended."""
+    def ended(self, services: Container[str]) -> dict[str, tuple[int, int]]:
+        """Return the version and the attempt of each instance of these services that has ended."""
         rows = instances(self._session, self._document["id"]) if self._document else []
-        others = self._other_profiles()
         return {
             full_name(row): (row["version"], row["attempt"])
             for row in rows
-            if row["status"] not in UNENDED and (row.get("copy_of") or row["name"]) not in others
+            if row["status"] not in UNENDED and (row.get("copy_of") or row["name"]) in services
         }
 
     def _other_profiles(self) -> dict[str, str]:

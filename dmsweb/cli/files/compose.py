@@ -12,10 +12,10 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.compose_names import DOTENV, NAMES, OVERRIDES
 from deployments.spec.translate import Files, Folders, Outline, Translation, outline, translate, variables_at
 from deployments.spec.translate.compose import OF_SERVICE
 from deployments.spec.translate.project.name import VARIABLE as NAME_VARIABLE
-from dmsweb.cli.files.compose_names import DOTENV, NAMES, OVERRIDES
 from dmsweb.cli.files.uploads import Uploads
 
 STREAM = "-"
@@ -25,11 +25,15 @@ FILES_MAX = 200
 
 @dataclass(frozen=True, slots=True)
 class ComposeFiles:
-    """The files of a project, with its profiles. No `env_files` stands for the `.env` beside the first file."""
+    """The files of a project, with its profiles. No `env_files` stands for the `.env` in `folder`.
+
+    Relative paths begin in `folder`.
+    """
 
     files: tuple[str, ...]
     profiles: frozenset[str]
     env_files: tuple[str, ...]
+    folder: Path
 
     @classmethod
     def find(
@@ -38,27 +42,27 @@ class ComposeFiles:
         profiles: Sequence[str],
         env_files: Sequence[str],
         log: Callable[[str], None],
+        directory: Path | None = None,
     ) -> ComposeFiles | None:
         """Complete the options of a verb as Compose does, from variables and the folder. None if there is no file."""
         env_files = tuple(env_files or filter(None, os.environ.get("COMPOSE_ENV_FILES", "").split(",")))
-        variables = _variables(env_files, project_of(files[0]) if files else Path.cwd())
-        if not (found := tuple(files) or _found(variables, log)):
+        variables = _variables(env_files, directory or (project_of(files[0]) if files else Path.cwd()))
+        if not (found := tuple(files) or _found(variables, log, directory)):
             return None
-        folder = project_of(found[0])
-        if not files and not env_files and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
+        folder = directory or project_of(found[0])
+        if not (files or env_files or directory) and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
             # The variables of this folder come before those beside the file.
             env_files = tuple(str(one / DOTENV) for one in (folder, Path.cwd()) if (one / DOTENV).is_file())
         named = profiles or variables.get("COMPOSE_PROFILES", "").split(",")
-        return cls(found, frozenset(one.strip() for one in named) - {""}, env_files)
+        return cls(found, frozenset(one.strip() for one in named) - {""}, env_files, folder)
 
     def outline(self) -> Outline | None:
         """Return the project's name and services, which takes less time than its translation."""
-        folder = project_of(self.files[0])
         return outline(
             [(name, read_compose(name)) for name in self.files],
-            project=folder.name,
-            variables=_variables(self.env_files, folder),
-            contents=contents(folder),
+            project=self.folder.name,
+            variables=_variables(self.env_files, self.folder),
+            contents=contents(self.folder),
             profiles=self.profiles,
         )
 
@@ -74,7 +78,7 @@ class ComposeFiles:
         """Return the ensemble, with these `services` whatever their profiles are. See `converted` for the rest."""
         return converted(
             self.files,
-            project_of(self.files[0]),
+            self.folder,
             profiles=[*self.profiles, *(OF_SERVICE + one for one in services if one)],
             env_files=self.env_files,
             name=name,
@@ -91,11 +95,13 @@ def _variables(env_files: Sequence[str], folder: Path) -> Mapping[str, str]:
     return variables_at([(name, read_compose(name)) for name in env_files], os.environ)
 
 
-def _found(variables: Mapping[str, str], log: Callable[[str], None]) -> tuple[str, ...]:
+def _found(
+    variables: Mapping[str, str], log: Callable[[str], None], directory: Path | None
+) -> tuple[str, ...]:
     """Return COMPOSE_FILE, or the compose file in this folder or the nearest one above, with its override."""
     if listed := variables.get("COMPOSE_FILE"):
         return tuple(listed.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep))
-    for folder in (Path(), *Path.cwd().parents):
+    for folder in (directory, *directory.parents) if directory else (Path(), *Path.cwd().parents):
         there = [str(folder / name) for name in NAMES if (folder / name).is_file()]
         if there:
             if len(there) > 1:

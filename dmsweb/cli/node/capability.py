@@ -92,7 +92,17 @@ def capability(
     if name is not None:
         payload["Name"] = name
     answer = session.call(f"/dms/node/capability/{'set' if payload else 'get'}", about(node, payload))
-    session.show(answer, lambda out: out.json(answer))
+    said = {
+        "Name": f"the machine is called {name}",
+        "Price": f"its price for an hour: {Rates.parse(price).words}"
+        if price and price.strip()
+        else "the machine names no price",
+        "Location": f"the machine is in {location}"
+        if location
+        else "the machine's location is no longer set",
+    }
+    lines = "\n".join(said[member] for member in payload)
+    session.show(answer, lambda out: out.line(lines) if lines else out.json(answer))
 
 
 def _price(text: str) -> dict[str, str]:

@@ -70,7 +70,7 @@ def _of_project(
 ) -> dict[str, Any]:
     """Add the deployment, and the ensemble of `files` or this folder. With only `deployment`, there is none."""
     project = typed_project()
-    if files or project.env_files or not deployment:
+    if files or project.env_files or project.directory or not deployment:
         if not files:
             meant(session, "")  # says what to do in a folder without a compose file
         uploads = Uploads(site=session)

@@ -15,6 +15,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
@@ -32,14 +33,14 @@ from dmsweb.cli.files.stdin import Feeder, comes, has_input
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.docker_ways import DockerSize, RunCommand
 from dmsweb.cli.run.schedule import schedule_set, timing_options
-from dmsweb.cli.run.single import Single, Unclear, variables
+from dmsweb.cli.run.single import Single, variables
 from dmsweb.cli.run.watch import EXIT_OURS, Watch
 
 CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
 OF_ITS_OWN = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"}
 )
-OF_A_CONTAINER = frozenset({"tty", "workdir", "user"})
+OF_A_CONTAINER = frozenset({"workdir", "user"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
 ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 
@@ -81,6 +82,12 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
     "--interactive", "-i", is_flag=True, expose_value=False, help="Input is always sent; -it is --tty."
 )
 @click.option("--tty", is_flag=True, help="Run the command in a terminal, and connect this one to it.")
+@click.option(
+    "--no-tty", "--no-TTY", "-T", is_flag=True, expose_value=False, help="Has no effect; Compose has it."
+)
+@click.option(
+    "--build", is_flag=True, expose_value=False, help="Has no effect: a changed image is always built."
+)
 @click.option(
     "--disk",
     default="",
@@ -303,7 +310,8 @@ def _refuse_misplaced(service: str, executor: str) -> None:
         if given and option.name in (OF_ITS_OWN if service else OF_A_SERVICE):
             why = "the service decides that" if service else "it needs --service"
             raise click.UsageError(f"{option.opts[0]} cannot be used here: {why}")
-        if given and option.name in OF_A_CONTAINER and (service or executor != "docker"):
+        in_sandbox = executor != "docker" and option.name == "tty"
+        if given and (in_sandbox or (option.name in OF_A_CONTAINER and (service or executor != "docker"))):
             raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
 
 
@@ -337,7 +345,7 @@ def _as_service(single: Single) -> dict[str, Any]:
         "Results": list(single.results),
         "Stdin": single.stdin,
         "Name": single.name,
-    }
+    } | ({"TTY": True} if single.tty else {})  # sites before release 0.4 refuse the member
 
 
 def _brought(session: Session, folder: Path | str) -> tuple[str, int]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any, Final
 from capabilities.rules.numbers import NUMBERS
 from deployments.spec.ensemble.problems import Report
 from deployments.spec.ensemble.text.placeholders import HELD
+from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
 from deployments.spec.ensemble.text.source import decode, read
 from deployments.spec.translate.project.dotenv import Unreadable, read_dotenv
 from deployments.spec.translate.project.interpolation import layered
@@ -20,14 +20,6 @@ NODE: Final = "here"
 LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
 FOLDER: Final = "/work"
-_PORT = re.compile(
-    r"(?:(?P<address>(?:[0-9]+(?:\.[0-9]+){3}|\[[0-9A-Fa-f:.]+\]):)?(?P<public>[0-9]{1,5}):)?"
-    r"(?P<private>[0-9]{1,5})(?:/(?P<protocol>tcp|udp))?"
-)
-
-
-class Unclear(ValueError):
-    """An option of `run` has a value that cannot be read. The message says what to write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -155,26 +147,17 @@ def _with_secrets(value: str) -> str:
     return value.replace("${secret:", "$${secret:").replace(HELD[0], "${").replace(HELD[1], "}")
 
 
-def port(text: str) -> dict[str, Any]:
-    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses one. Raises Unclear."""
-    found = _PORT.fullmatch(text)
-    if found is None:
-        raise Unclear(
-            f"--port {text}: write [[ADDRESS:]PUBLIC:]PRIVATE[/udp], such as 8080, 20000:8080 or 53/udp"
-        )
-    return {
-        "public": found["address"] + found["public"] if found["address"] else int(found["public"] or 0),
-        "private": int(found["private"]),
-        "allocation": ALLOCATION,
-        "protocol": found["protocol"] or "tcp",
-    }
+def port(text: str) -> dict[str, object]:
+    """Return the port of the option --port. Raises Unclear."""
+    try:
+        return port_of(text, ALLOCATION)
+    except Unclear as fault:
+        raise Unclear(f"--port {fault}") from None
 
 
-def volume(text: str) -> dict[str, Any]:
-    """Return the volume for `NAME:/path[:ro]`. NAME may be an absolute path on the host. Raises Unclear."""
-    name, _, rest = text.partition(":")
-    destination, _, mode = rest.partition(":")
-    if not name or not destination.startswith("/") or mode not in ("", "ro", "rw"):
-        raise Unclear(f"--volume {text}: write NAME:/path, or NAME:/path:ro for a read-only volume")
-    found: dict[str, Any] = {"type": "local", "src": name, "mount_destination": destination}
-    return found | ({"read_only": True} if mode == "ro" else {})
+def volume(text: str) -> dict[str, object]:
+    """Return the volume of the option --volume. Raises Unclear."""
+    try:
+        return volume_of(text)
+    except Unclear as fault:
+        raise Unclear(f"--volume {fault}") from None

@@ -9,6 +9,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.ensemble.workload.files import is_web
 from deployments.spec.ensemble.workload.machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
@@ -18,7 +19,7 @@ from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
-from dmsweb.cli.run.single import Unclear, port
+from dmsweb.cli.run.single import port
 from dmsweb.cli.vm.image import demand_checksum, image
 from node.pages.rules.states import word_of
 
@@ -136,7 +137,7 @@ def _port(text: str) -> dict[str, int]:
         raise click.UsageError(str(fault)) from None
     if found.get("protocol") == "udp":
         raise click.UsageError(f"--port {text}: only TCP ports; an ensemble can publish UDP, too")
-    return {"HostPort": int(found["public"]), "ExecutorPort": int(found["private"])}
+    return {"HostPort": int(str(found["public"])), "ExecutorPort": int(str(found["private"]))}
 
 
 @verb("list", help="List the virtual machines on the node, also those of ensembles.", group=vm)

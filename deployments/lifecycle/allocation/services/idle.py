@@ -53,7 +53,7 @@ def _looked_at(row: Allocation, since: datetime, now: datetime) -> str:
         advice = (
             f"The owner of {row.node} lets it end in {span(hours * 3_600)} unless it computes by then"
             if hours
-            else f"If it is no longer needed, others can have it: {DMS} shutdown {row.deployment_id[:8]}"
+            else f"If it is no longer needed, others can have it: {DMS} stop {row.deployment_id[:8]}"
         )
         _notice(row, f"{text}. {advice}", end_after_h=hours)
     return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping
@@ -30,6 +31,21 @@ _PRIVATE_OPTION: Final = re.compile(rf"(?:{_PRIVATE.pattern})[\w-]{{0,40}}['\"]?
 _TIMES: Final = re.compile(
     r"max_runtime|backup\.timeout|(?:healthcheck|restart|update|rollback)\.(?!max$|port$|retries$|par|max_f).*"
 )
+_LABELS: Final = tuple(
+    (re.compile(path), words)
+    for path, words in {
+        "image": "Image",
+        "cmd": "Command",
+        rf"(?:environment|{VARIABLES})\.(.+)": r"Variable \1",
+        r"resources\.cpu\.cores": "Cores",
+        r"resources\.ram\.size": "Memory",
+        r"resources\.disk\.size": "Disk",
+        "ports": "Public ports",
+        "expose": "Port to open",
+        "peer": "Machine",
+        r"volume\.(.+)\.src": r"Volume at \1",
+    }.items()
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +55,13 @@ class Member:
     path: str
     before: str | None = None
     after: str | None = None
+
+    @property
+    def label(self) -> str:
+        """The word of the form for it; empty if no form has it."""
+        return next(
+            (found.expand(words) for path, words in _LABELS if (found := path.fullmatch(self.path))), ""
+        )
 
 
 def members_between(
@@ -53,7 +76,22 @@ def members_between(
         return _text(path, leaves[path]) if values else HIDDEN
 
     differing = (path for path in old | new if old.get(path) != new.get(path))
-    return tuple(Member(".".join(path), shown(path, old), shown(path, new)) for path in differing)
+    return tuple(Member(".".join(path), *_excerpts(shown(path, old), shown(path, new))) for path in differing)
+
+
+def _excerpts(*texts: str | None) -> Iterator[str | None]:
+    """Yield the texts, each cut to a length that people read. The first word that differs stays in view."""
+    same = os.path.commonprefix([text or "" for text in texts])
+    is_long = any(len(text or "") > VALUE_MAX for text in texts) and len(same) > VALUE_MAX // 2
+    start = len(same) - VALUE_MAX // 4 if is_long and len(set(texts)) > 1 else 0
+    for text in texts:
+        if text is not None:
+            text = (
+                "..." * bool(start)
+                + text[start : start + VALUE_MAX]
+                + "..." * (len(text) > start + VALUE_MAX)
+            )
+        yield text
 
 
 def _leaves(value: Any, path: Path) -> Iterator[tuple[Path, Any]]:
@@ -93,5 +131,4 @@ def _text(path: Path, value: Any) -> str:
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     if not names_a_secret and _PRIVATE_OPTION.search(text):
         return HIDDEN
-    text = CREDENTIALS.sub(rf"\1:{HIDDEN}@", text).replace("\n", "\\n")
-    return text if len(text) <= VALUE_MAX else f"{text[:VALUE_MAX]}..."
+    return CREDENTIALS.sub(rf"\1:{HIDDEN}@", text).replace("\n", "\\n")

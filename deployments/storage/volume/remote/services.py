@@ -167,5 +167,5 @@ def _refuse_mounted(node: Node, losing: Collection[tuple[int | None, str]]) -> N
                 "volume_mounted",
                 f"the deployment {row.deployment.name} of {row.owner} mounts the volume",
                 status=409,
-                hint=f"shut it down first: {DMS} shutdown {row.deployment_id[:8]}",
+                hint=f"stop it first: {DMS} stop {row.deployment_id[:8]}",
             )

@@ -59,13 +59,15 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "move": _button("move", "deployment-move"),
     **_each(_button("stop"), "stop", "shutdown"),
     **_each(Page("New deployment", "deployment-new"), "deploy", "plan", "validate"),
-    **_each(Page("Deployments", "deployments"), "get deployments", "get allocations", "prune", "array"),
+    **_each(Page("Deployments", "deployments"), "ps", "get deployments", "get allocations", "prune", "array"),
     "schedule": Page("Schedules", "schedules"),
     **_each(Page("Volumes", "volumes"), "volume"),
     **_each(Page("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
     **_each(Page("Images", "images"), "image", "vm image"),
     **_each(Page("Secrets", "secrets"), "secret", "registry"),
-    **_each(Page("Machines", "nodes"), "get nodes", "onboard", "drain", "allow", "invite --worker"),
+    **_each(
+        Page("Machines", "nodes"), "machines", "get nodes", "onboard", "drain", "allow", "invite --worker"
+    ),
     **_each(Page("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
     **_each(Page("Sites", "peers"), "invite", "join", "peers"),
     **_each(Page("Costs", "costs"), "statement list"),

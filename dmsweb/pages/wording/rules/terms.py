@@ -22,7 +22,10 @@ _BEFORE_NODE: Final = "the|this|that|a|no|its|their|another|other|each|every|any
 _SENTENCES: Final = (
     (r"^provisioning$", "starting"),
     (r"^shutting down$", "stopping"),
-    (r"^the deployment has another version by now: retiring ", "the new version replaces "),
+    (r"^the deployment has another version by now: (?:retiring|stopping) ", "the new version replaces "),
+    # Earlier releases have stored these words.
+    (r"\bits successor is\b", "the new one is"),
+    (r": retiring ", ": stopping "),
     (r"^worker started$", "the machine is online"),
     (r"^executor docker (can|cannot) be used", r"this machine \1 run containers"),
     (r"^executor vm (can|cannot) be used", r"this machine \1 run virtual machines"),

@@ -113,7 +113,7 @@ def test_start_first_serves_until_its_successor_is_up_and_the_timeline_tells_eac
     assert shop.told() == [
         "alice applied version 2",
         "starting here.web beside what it replaces",
-        "its successor is up: retiring here.web",
+        "the new one is up: stopping here.web",
         "version 2 is up",
     ]
 
@@ -136,7 +136,7 @@ def test_stop_first_ends_the_old_one_once_its_successor_is_prepared() -> None:
     assert (shop.running(), shop.waits_for()) == ("web:1", ["the preparation of here.web"])
     shop.step()
     assert shop.running() == "web:2"
-    assert shop.told()[-1] == "its successor is prepared, and its order is stop-first: retiring here.web"
+    assert shop.told()[-1] == "the new one is prepared, and its order is stop-first: stopping here.web"
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from deployments.lifecycle.change.rules.difference import Difference, difference, with_gaps
+from deployments.lifecycle.change.rules.members import members_between
 from dmsweb.cli.change.differences import difference_lines
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
@@ -91,3 +92,9 @@ def test_the_order_of_allocations_is_no_difference() -> None:
     tree = shop()
     turned = world.ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
     assert not between(tree, turned)
+
+
+def test_a_long_text_shows_the_word_that_has_changed() -> None:
+    (member,) = members_between(*({"cmd": f"{'word ' * 100}{last} end"} for last in ("old", "new")))
+    assert member.before.endswith("word old end") and member.after.endswith("word new end")
+    assert len(member.after) < 100

@@ -1,0 +1,62 @@
+"""Reads the project for `compose up`: the services that it names, their numbers of copies, and the text for that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Self
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.problems import suggest
+from deployments.spec.ensemble.text.editing import with_values
+from deployments.spec.ensemble.text.partial import only_changed, with_needed
+from deployments.spec.translate.naming import allocation_name
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.project import typed_project
+from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.familiar.deployed import Deployed
+from dmsweb.cli.files.uploads import Uploads
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The text of the next version, whose files are uploaded, and the services that shall run."""
+
+    text: str
+    warnings: Sequence[Mapping[str, object]]
+    services: set[str]
+
+    @classmethod
+    def read(
+        cls,
+        session: Session,
+        deployed: Deployed,
+        named: Sequence[str],
+        copies: Mapping[str, int],
+        *,
+        no_deps: bool,
+    ) -> Self:
+        """Translate the project. With `named` services, the others stay as they are deployed."""
+        project, uploads = typed_project(), Uploads(site=session)
+        source = Source(project.files, project.profiles, project.env_files)
+        text, warnings = text_of(session, source, uploads, strict=False)
+        ensemble = parse(text).required()
+        whole = cls(text, warnings, {spec.service for spec in ensemble.allocations.values()})
+        counts = {whole.named([name]).pop(): count for name, count in copies.items()}
+        text = with_values(text, {("allocations", name, "replicas"): count for name, count in counts.items()})
+        services = whole.services - deployed.of_other_profiles
+        if named:
+            services = whole.named(named) if no_deps else with_needed(ensemble, whole.named(named))
+            text = only_changed(text, deployed.source, services)
+        uploads.upload(session)
+        return replace(whole, text=text, services=services)
+
+    def named(self, services: Iterable[str]) -> set[str]:
+        """Return the names that services of the compose file have in the ensemble. Raise Refusal for another."""
+        found = set(map(allocation_name, services))
+        for name in sorted(found - self.services):
+            raise Refusal(
+                "no_such_service", f"no such service: {name}", status=404, hint=suggest(name, self.services)
+            )
+        return found
