@@ -8,6 +8,7 @@ const part = (id) => document.getElementById(id);
 let timer = 0;
 let changes = 0;
 let asking = false;
+let wantsToDeploy = false;
 
 function markWrongField() {
   const { wrong, fault } = part("summary").dataset;
@@ -65,6 +66,9 @@ async function ask() {
   if (html) show(html);
   else showUnknown();
   showAsking(false);
+  // Nobody deploys at a price that they have not seen.
+  if (wantsToDeploy && html && !form.querySelector(".summary-price")) part("deploy")?.click();
+  wantsToDeploy = false;
   if (!html || "pending" in part("summary").dataset) askIn(AGAIN_MS);
 }
 
@@ -75,6 +79,7 @@ form.addEventListener("input", ({ target }) => {
     if (part(`field-${name}`)) part(`field-${name}`).value = value;
   }
   changes += 1;
+  wantsToDeploy = false;
   showAsking(true);
   askIn(PAUSE_MS);
 });
@@ -101,8 +106,12 @@ part("secret-name")?.addEventListener("keydown", (event) => {
 // A double click deploys once.
 form.addEventListener("submit", (event) => {
   const { submitter } = event;
-  // Enter in a field means Deploy, too.
-  if (form.classList.contains("asking") && !submitter?.name) { event.preventDefault(); return; }
+  // Enter in a field means Deploy, too, and waits for the answer.
+  if (form.classList.contains("asking") && !submitter?.name) {
+    event.preventDefault();
+    wantsToDeploy = true;
+    return;
+  }
   clearTimeout(timer);
   if (submitter) setTimeout(() => { submitter.disabled = true; });
 });

@@ -80,7 +80,7 @@ def keep(window: Visitor, folder: Path, name: str) -> None:
 def run_a_machine(admin: Visitor, folder: Path) -> str:
     """Offer the lab's machine and invite somebody. Return the invitation."""
     page = admin.page
-    offer = page.get_by_role("button", name="Offer this machine")
+    offer = page.get_by_role("button", name="Set up", exact=True)
     wait_for(lambda: admin.open("/welcome/") and offer.count(), what="the machine's hardware", every_s=1)
     for label, amount in (("CPU", "1.5"), ("Memory", "4"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
@@ -109,7 +109,7 @@ def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
         kim.open("/deployments/new/")
         page.get_by_label("Name", exact=True).fill("results")
         page.get_by_label("Command", exact=True).fill(COMMAND)
-        page.get_by_label("Service or task").select_option("service")
+        page.get_by_label("Image", exact=True).fill("dms.local/base:1")
         page.get_by_label("Port to open").fill("8080")
         expect(page.locator("#command")).to_contain_text("8080")
         expect(page.locator("#summary-fit")).to_contain_text("Fits now")
@@ -138,7 +138,7 @@ def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Pat
         expect(join).to_be_visible()
         keep(kim, folder, "join")
         join.click()
-        expect(page.locator("#peers")).to_contain_text("physics-lab")
+        expect(page.locator("#nodes")).to_contain_text("physics-lab")
         ensemble = str(ROOT / "examples" / "hello.yaml")
         done = own.json("deploy", "-f", ensemble, "--wait", check=False)
         kim.open(f"/deployments/{done['id']}/")

@@ -27,6 +27,8 @@ def folder(tmp_path: Path) -> Path:
 def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     require("docker")
     page = window.open("/deployments/new/")
+    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
+    page.get_by_text("More options").click()
     (folder / ".env").write_text("PASSWORD=1")
     page.set_input_files("#folder-input", folder)
     expect(page.get_by_role("dialog", name="Send private files?")).to_contain_text("The folder has .env.")
@@ -60,6 +62,7 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
         "sh -c 'cat a.txt; stat -c %Y a.txt; ls -d empty; wc -c < data/é/large'"
     )
     assert re.findall(r"bundle: (\w+)", text) == [page.input_value("#field-folder")]
+    page.get_by_label("Service or task").select_option("task")
     page.get_by_role("button", name="Deploy", exact=True).click()
     made = shown_deployment(page)
     reached(window.site, made, "Completed")

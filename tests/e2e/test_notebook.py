@@ -98,6 +98,7 @@ def deployed(window: Visitor, team: str, *, elsewhere: bool = False) -> str:
     page = window.open("/")
     page.get_by_role("link", name="New deployment").click()
     page.get_by_role("link", name="JupyterLab").click()
+    page.get_by_text("More options").click()
     page.get_by_label("Share with").select_option(team)
     page.get_by_role("button", name="Deploy", exact=True).click()
     if elsewhere:

@@ -66,7 +66,7 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
     page = window.open("/deployments/new/")
     source = page.locator("#source")
     as_text, as_form = (page.get_by_role("button", name=one, exact=True) for one in ("Edit as text", "Form"))
-    page.get_by_label("Image").fill('odd "image": {')
+    page.get_by_label("Image", exact=True).fill('odd "image": {')
     page.get_by_role("radio", name="GPU", exact=True).check()
     page.get_by_label("Port to open").fill("70000")
     expect(page.locator("#field-port-fault")).to_contain_text("a port from 1 to 65535")
@@ -74,9 +74,9 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
     expect(page.locator("#field-port-fault")).to_be_empty()
     as_text.click()
     expect(source).to_have_value(re.compile(r'gpus: \[\{\}\][\s\S]*image: "odd \\"image\\": \{"\n'))
-    source.fill(source.input_value().replace('"task"', '"service"').replace("cores: 4", "cores: 3"))
+    source.fill(source.input_value().replace('"service"', '"task"').replace("cores: 4", "cores: 3"))
     as_form.click()
-    expect(page.get_by_label("Service or task")).to_have_value("service")
+    expect(page.get_by_label("Service or task")).to_have_value("task")
     expect(page.get_by_label("Cores", exact=True)).to_have_value("3")
     expect(page.get_by_label("Custom size")).to_be_checked()
     # What the form cannot show stays until somebody discards it.
@@ -86,7 +86,7 @@ def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
     expect(page.locator("#template-apart")).to_be_in_viewport()
     expect(source).to_have_value(re.compile("spread: true"))
     page.get_by_role("button", name="Discard the text").click()
-    expect(page.get_by_label("Image")).to_have_value('odd "image": {')
+    expect(page.get_by_label("Image", exact=True)).to_have_value('odd "image": {')
     assert window.violations() == []
 
 
@@ -96,6 +96,7 @@ def test_the_summary_answers_in_view_while_somebody_types(
 ) -> None:
     with visitor(browser, site, width=width, state=cookies) as window:
         page = window.open("/deployments/new/")
+        page.get_by_label("Image", exact=True).fill("dms.local/base:1")
         answer = page.locator("#summary-fit" if width > 1000 else "#summary-brief")
         page.get_by_label("Custom size").check()
         page.get_by_label("Cores", exact=True).fill("1000")
@@ -116,6 +117,7 @@ def test_without_scripts_the_fields_are_deployed(site: Site, browser: Browser, c
         page = context.new_page()
         page.goto(f"{site.url}/deployments/new/")
         page.get_by_label("Name", exact=True).fill("no-scripts")
+        page.get_by_label("Image", exact=True).fill("dms.local/base:1")
         page.get_by_label("Custom size").check()
         page.get_by_label("Cores", exact=True).fill("999")
         page.get_by_role("button", name="Deploy", exact=True).click()
@@ -125,6 +127,8 @@ def test_without_scripts_the_fields_are_deployed(site: Site, browser: Browser, c
 
 def test_enter_deploys_what_was_written_last(window: Visitor) -> None:
     page = window.open("/deployments/new/")
+    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
+    page.get_by_label("Command").fill("true")
     page.get_by_label("Name", exact=True).fill("at-once")
     page.keyboard.press("Enter")
     expect(page.locator("#deployment-head .page-title")).to_contain_text("at-once")

@@ -59,7 +59,7 @@ def test_known_sites_are_listed_looked_at_blocked_and_heard_again():
         page.get_by_role("link", name="Show all").click()
         page.locator("#peers a.name").click()
         expect(page.locator("#history")).to_contain_text("our hello")
-        page.get_by_role("button", name="Hello").click()
+        page.get_by_role("button", name="Test the connection").click()
         expect(page.get_by_text("It answered within")).to_be_visible()
         expect(page.locator("#rtt-title")).to_be_visible()
         expect(page.locator(".uplot")).to_be_visible()

@@ -51,6 +51,8 @@ def test_a_compose_file_builds_from_a_repository(site: Site, address: str, tmp_p
 
 def test_the_page_fetches_a_repository(window: Visitor, address: str) -> None:
     page = window.open("/deployments/new/")
+    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
+    page.get_by_text("More options").click()
     page.get_by_label("Address of a Git repository").fill(address)
     page.get_by_role("button", name="Fetch").click()
     expect(page.locator("#folder-state")).to_contain_text("is at /work in the container")

@@ -304,9 +304,10 @@ def test_the_same_in_the_browser(sites):
         expect(page.get_by_role("heading", name="What the other site may do here")).to_be_visible()
         clean(at_b)
         page.get_by_role("button", name="Join", exact=True).click()
+        page.get_by_role("link", name="Connections between sites").click()
         expect(page.locator("#peers")).to_contain_text(a.url)
         clean(at_b)
-        page.get_by_role("button", name="Say hello to").first.click()
+        page.get_by_role("button", name="Test the connection to").first.click()
         expect(page.get_by_role("status").first).to_contain_text("It answered")
         assert calls(b, did(a)) == (0, "")
 

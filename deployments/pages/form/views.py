@@ -290,6 +290,8 @@ def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
     amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]
     amounts += [(PLAN_WORDS.get(name, name), answer["totals"][name]) for name in PLAN_ORDER]
     lacking = lacking_in_text(request, draft.source(), identity) if names_allowance(answer["reasons"]) else []
+    if not any(one["site"] for one in answer["placements"]):
+        answer["price"] = {}  # the machines of this site cost its people nothing
     return _shown(request, draft, plan=answer, plan_amounts=amounts, lacking=lacking)
 
 

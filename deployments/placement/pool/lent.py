@@ -39,7 +39,7 @@ allocations:
   least:
     type: service
     executor: docker
-    resources: {cpu: {cores: 0.05}, ram: {size: 64MiB}, disk: {size: 0}}
+    resources: {cpu: {cores: 0.05}, ram: {size: 64MiB}, disk: {size: 1MiB}}
     execution: {type: docker, image: any}
 nodes: {least: {allocations: [least]}}
 """

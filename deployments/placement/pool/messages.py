@@ -27,6 +27,8 @@ class PoolMachine(Message):
     node_id: str = Field("", alias="NodeID", description="Its id, if it is a machine of this site.")
     state: str = Field(alias="State", description="ready, full, declines, or the state of a node.")
     why: str = Field("", alias="Why", description="Why it takes no work now.")
+    away_since: datetime | None = Field(None, alias="AwaySince", description="Since when its worker is away.")
+    is_host: bool = Field(False, alias="IsHost", description="It runs this site.")
     location: str = Field("", alias="Location")
     centicores_free: int | None = Field(None, alias="CenticoresFree")
     centicores: int | None = Field(None, alias="Centicores")

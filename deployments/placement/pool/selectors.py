@@ -20,7 +20,7 @@ from deployments.placement.pool.messages import (
 from node.machine.services.capacity import Fitting
 from node.models import Node
 from node.selectors import nodes_visible_to, own_site_name
-from node.workers.selectors import node_state
+from node.workers.selectors import away_since, node_state
 
 
 def pool_of(
@@ -28,8 +28,10 @@ def pool_of(
 ) -> PoolResponse:
     """Return this site's machines and those of the `lenders`, as far as the request wants them."""
     now = timezone.now()
-    nodes = nodes_visible_to(identity).select_related("onboarding").order_by("name")
-    sites = [PoolSite(name=own_site_name(), machines=[_own(node, now) for node in nodes]), *lenders]
+    nodes = list(nodes_visible_to(identity).select_related("onboarding").order_by("name"))
+    host = min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+    own = [_own(node, now, is_host=node is host) for node in nodes]
+    sites = [PoolSite(name=own_site_name(), machines=own), *lenders]
     totals = _totals(sites)
     if request.filters:
         for site in sites:
@@ -38,9 +40,14 @@ def pool_of(
     return PoolResponse(sites=sites, totals=totals, own_only=own_only)
 
 
-def _own(node: Node, now: datetime) -> PoolMachine:
+def _own(node: Node, now: datetime, *, is_host: bool) -> PoolMachine:
     machine = PoolMachine(
-        name=node.name, peer_id=node.peer_id, node_id=str(node.pk), state=node_state(node, now)
+        name=node.name,
+        peer_id=node.peer_id,
+        node_id=str(node.pk),
+        state=node_state(node, now),
+        away_since=away_since(node, now),
+        is_host=is_host,
     )
     if hasattr(node, "onboarding"):
         spare = Fitting(node).spare()

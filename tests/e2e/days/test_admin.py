@@ -39,7 +39,7 @@ def image() -> Iterator[str]:
 
 def address_tested(page: Page, address: str, answer: str) -> None:
     page.get_by_label("Address under which others reach it").fill(address)
-    page.get_by_role("button", name="Save and test").click()
+    page.get_by_role("button", name=re.compile("^(Set up|Save)$")).click()
     expect(page.locator("#answer")).to_contain_text(answer)
     expect(page.locator("#answer")).to_be_in_viewport(ratio=1)
 
@@ -53,13 +53,12 @@ def set_up(admin: Visitor) -> None:
     page.get_by_role("button", name="Log in", exact=True).click()
     page.get_by_role("link", name="Set up this site").click()
     page.get_by_label("Name of the site").fill("physics-lab")
+    for label, amount in (("CPU", "1"), ("Memory", "1"), ("Disk", "10")):
+        page.get_by_label(label, exact=True).fill(amount)
+    assert admin.violations() == []
     address_tested(page, f"http://127.0.0.1:{free_port()}", "cannot reach")
     address_tested(page, site.url, "This site answers")
     expect(page).to_have_title(re.compile("physics-lab"))
-    assert admin.violations() == []
-    for label, amount in (("CPU", "1"), ("Memory", "1"), ("Disk", "10")):
-        page.get_by_label(label, exact=True).fill(amount)
-    page.get_by_role("button", name="Offer this machine").click()
     expect(page.get_by_role("heading", name="physics-lab is ready")).to_be_in_viewport()
 
 

@@ -40,7 +40,9 @@ def begin(window: Visitor, name: str, command: str) -> Page:
     page = window.open("/")
     page.get_by_role("link", name="New deployment").first.click()
     page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_label("Image", exact=True).fill("dms.local/base:1")
     page.get_by_label("Command").fill(command)
+    page.get_by_text("More options").click()
     page.get_by_label("Custom size").check()
     for label, amount in (("Cores", "0.25"), ("Memory in GiB", "0.125"), ("Disk in GiB", "0.25")):
         page.get_by_label(label, exact=True).fill(amount)
@@ -93,7 +95,6 @@ def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, 
 def test_a_service_is_changed_and_goes_back(student: Visitor) -> None:
     page = begin(student, "greeter", SERVICE)
     page.get_by_label("Service or task").select_option("service")
-    page.get_by_text("More options").click()
     page.get_by_label("Variables").fill("GREETING=one")
     deploy(page, "Running")
 

@@ -46,7 +46,7 @@ def test_the_page_waits_for_no_site_and_its_live_update_asks_once(browser, there
     for _ in range(3):
         page = browser.get("/nodes/", headers=LIVE)
     (machine,) = page.context["pool"].sites[1].machines
-    assert (machine.peer_id, machine.state, machine.price) == (there.peer_id, "ready", "0.3 EUR")
+    assert (machine.peer_id, machine.state, machine.price) == (there.peer_id, "ready", "0.30 EUR")
     assert there.told == ["request"]
     assert f"/deployments/new/?on={there.peer_id}" in page.text
 
@@ -65,7 +65,7 @@ def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser
 
 
 def test_filters_leave_machines_out_and_nonsense_filters_nothing(browser):
-    assert [bool(site.did) for site in sites(browser, "?ask&no_charge=1")] == [False]
+    assert not any(site.did for site in sites(browser, "?ask&no_charge=1"))
     assert sites(browser, "?gpu=1") == sites(browser, "?cores=9999") == []
     assert len(sites(browser, "?cores=many")) == 2
 

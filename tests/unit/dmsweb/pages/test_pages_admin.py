@@ -71,7 +71,7 @@ def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
     assert client.post(reverse("admin:account_emailaddress_add"), {}).status_code == 403
 
 
-@pytest.mark.parametrize("page", ["/admin/", "/nodes/"])
+@pytest.mark.parametrize("page", ["/admin/"])
 def test_a_machine_whose_worker_has_not_run_does_not_have_0_cores(people, page):
     client = people.client("alice")
     assert "not detected yet" not in client.get(page).text

@@ -126,8 +126,8 @@ def test_the_summary_names_machine_and_owner_but_no_own_price_and_holds_nothing(
 
 
 def test_the_machines_stay_on_offer_while_a_field_is_wrong(people):
-    answer = people.client("bob").post(SUMMARY, fields(image="", node=people.node.peer_id))
-    assert (answer.context["summary"].fit, answer.context["wrong"]) == (Fit.WRONG, "image")
+    answer = people.client("bob").post(SUMMARY, fields(port="0", node=people.node.peer_id))
+    assert (answer.context["summary"].fit, answer.context["wrong"]) == (Fit.WRONG, "port")
     assert [one.peer_id for one in answer.context["places"]] == [people.node.peer_id]
 
 

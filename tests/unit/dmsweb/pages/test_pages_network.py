@@ -122,14 +122,14 @@ def card(page: str) -> str:
     return page.split('id="network"')[1].split("</section>")[0]
 
 
-def test_the_overview_sums_up_the_network(people):
+def test_other_sites_sums_up_the_network(people):
     peers = sites_make(20)
     stranger = peers[19]
     host = seen_of(peers)
     Peer.objects.filter(pk=stranger.pk).delete()
     with host_sees(host):
-        page = card(said(people.client("alice").get("/")))
-        assert 'id="network"' not in said(people.client("bob").get("/"))
+        page = card(said(people.client("alice").get("/peers/")))
+        assert 'id="network"' not in said(people.client("bob").get("/peers/"))
     for text in (
         "19 peers",
         "14 online",
@@ -154,15 +154,14 @@ def test_who_is_banned_is_told_where_nobody_else_is_known(people):
     host.answers |= {"members": {}, "peers": {}}
     Peer.objects.all().delete()
     with host_sees(host):
-        page = card(said(people.client("alice").get("/")))
+        page = card(said(people.client("alice").get("/peers/")))
     assert key_of(flooder.did).peer_id()[-6:] in page
     assert "its score is -2890" in page
 
 
-def test_the_overview_of_a_site_that_knows_nobody_says_how_to_join(people, monkeypatch):
+def test_machines_of_a_site_that_knows_nobody_says_how_to_join(people, monkeypatch):
     monkeypatch.setenv("DMS_P2P", "off")
-    page = card(said(people.client("alice").get("/")))
-    assert "Invite or join a site" in page
+    assert "one site invites and the other joins" in said(people.client("alice").get("/nodes/"))
     assert "this site uses only HTTPS" in said(people.client("alice").get("/peers/"))
 
 

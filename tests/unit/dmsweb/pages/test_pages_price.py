@@ -30,7 +30,7 @@ def priced(people, monkeypatch: pytest.MonkeyPatch) -> None:
     Node.objects.update(price=LAB)
 
 
-def test_bid_plan_and_pages_name_the_same_sum(people):
+def test_bid_and_plan_name_the_same_sum_and_pages_none_for_own_machines(people):
     bob = people.identity("bob")
     plan = invoke(
         identity=bob, path="/dms/node/deployment/plan", payload={"Ensemble": TREE}, source="rest"
@@ -44,11 +44,11 @@ def test_bid_plan_and_pages_name_the_same_sum(people):
     (bid,) = Bid.objects.filter(request__deployment=deployment)
     assert bid.bid["Terms"]["Price"] == amount
     browser = people.client("bob")
-    assert SUM in browser.get(f"/deployments/{deployment.pk}/").content.decode()
+    assert SUM not in browser.get(f"/deployments/{deployment.pk}/").content.decode()
     assert browser.get(f"/api/v1/deployments/{deployment.pk}/").json()["price"] == plan["price"]
     form = {"source": json.dumps(TREE)}
-    assert SUM in browser.post("/deployments/new/", form | {"plan": "1"}).content.decode()
-    assert SUM in browser.post("/deployments/new/summary/", form).content.decode()
+    assert "EUR" not in browser.post("/deployments/new/", form | {"plan": "1"}).content.decode()
+    assert "No charge" in browser.post("/deployments/new/summary/", form).content.decode()
 
 
 def test_the_form_asks_above_the_limit(people):

@@ -206,7 +206,7 @@ def test_the_card_leads_to_a_form_without_text_that_changes_ports_and_volumes(
     wrong = pages.post("change/", 400, **sent, **field("ports", "", "eighty")).content.decode()
     assert "such as 8080" in wrong and 'id="source"' not in wrong
     review = pages.post(
-        "change/", **sent, **field("ports", "", "20080:80"), **field("volumes", "", "up:/up:ro")
+        "change/", **sent, **field("ports", "", "20080:80") | field("volumes", "", "up:/up:ro")
     )
     made = parse(review.context["draft"].text).required()
     assert [(one.public, one.private) for one in made.node_of("web").ports] == [(20080, 80)]

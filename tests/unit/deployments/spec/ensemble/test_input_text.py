@@ -70,7 +70,7 @@ def test_text_in_a_form_stays_text_and_comes_back(text: str) -> None:
     form = templates(Path("/nowhere"))["container"]
     (field,) = (one.name for one in form.fields if one.kind == "variables")
     entries = f"A={text}\nB=${{secret:X}}"
-    source = fill(form, form.defaults | {field: entries})
+    source = fill(form, form.samples | {"name": "a", "type": "task", field: entries})
     assert params(source)["environment"] == [f"A={text}"]
     assert params(source)["secret_environment"] == ["B=${secret:X}"]
     assert (read(form, source) or {})[field] == entries

@@ -11,6 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
+from deployments.pages.form.rules import completed
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.template.library import OURS, read_template, templates
 from deployments.spec.template.rules import fill, read, template
@@ -19,13 +20,18 @@ ALL = templates(Path("/nowhere"))
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40).map(str.strip)
 
 
+def complete(one):
+    """Return the least with which the form of a template can be sent."""
+    return completed(one.samples) if one.name == "container" else one.samples
+
+
 @pytest.mark.parametrize("name", ALL)
 def test_a_template_is_valid_with_its_defaults_and_is_read_back(name: str) -> None:
     one = ALL[name]
-    text = fill(one, one.defaults)
+    text = fill(one, complete(one))
     parsed = parse(text)
     assert (parsed.faults, parsed.doubts) == ((), ())
-    assert read(one, text) == one.defaults
+    assert read(one, text) == complete(one)
 
 
 def test_all_files_are_templates() -> None:
@@ -42,7 +48,7 @@ def test_all_files_are_templates() -> None:
 def test_no_text_changes_the_structure(image, words, variables, port) -> None:
     one = ALL["container"]
     lines = [f"{name}={' '.join(value.split())}".strip() for name, value in variables]
-    values = one.defaults | {
+    values = complete(one) | {
         "image": image,
         "command": shlex.join(words),
         "variables": "\n".join(lines),
@@ -61,7 +67,7 @@ def test_no_text_changes_the_structure(image, words, variables, port) -> None:
 @pytest.mark.parametrize("name", ALL)
 def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
     one = ALL[name]
-    values = one.defaults | {"folder": "a" * 64}
+    values = complete(one) | {"folder": "a" * 64}
     text = fill(one, values)
     ensemble = parse(text).ensemble
     assert ensemble is not None
@@ -79,13 +85,13 @@ def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
 def test_volumes_and_results_are_read_back(names, results, folder) -> None:
     one = ALL["container"]
     mounts = [f"{name}:/{name}{folder}" for name in names]
-    values = one.defaults | {"volumes": shlex.join(mounts), "results": shlex.join(results)}
+    values = complete(one) | {"volumes": shlex.join(mounts), "results": shlex.join(results)}
     assert read(one, fill(one, values)) == values
 
 
 def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
     one = ALL["container"]
-    text = fill(one, one.defaults)
+    text = fill(one, complete(one))
     for other in (
         "",
         text + "further: 1\n",
@@ -114,7 +120,7 @@ def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
 def test_a_wrong_value_names_its_field(field: str, value: str, said: str) -> None:
     one = ALL["container"]
     with pytest.raises(Refusal, match=said) as refused:
-        fill(one, one.defaults | {field: value})
+        fill(one, complete(one) | {field: value})
     assert refused.value.members == {"field": field}
 
 
@@ -151,6 +157,6 @@ def test_marks_without_blanks_and_the_words_of_the_originals_forms_work() -> Non
     }
     text = "ports: [{public: {{public_port}}}]\nram: {{ size }} # in GiB\npeer: {{peer_id}}"
     one = template("flow", text, {"name": "Flow", "fields": fields})
-    filled = fill(one, one.defaults)
+    filled = fill(one, complete(one))
     assert filled == "ports: [{public: 17000}]\nram: 0.5 # in GiB\n"
-    assert read(one, filled) == one.defaults
+    assert read(one, filled) == complete(one)
