@@ -110,7 +110,7 @@ def test_both_statements_agree_with_the_engine_after_an_update_a_kill_and_a_cut(
         task.exec_run(["touch", "/tmp/end"])
         task.wait(timeout=60)
     bed.cli("start", there.name)
-    wait_for(lambda: "n.fit completed" in here.cli("show", key).stdout, what="the task's end", timeout_s=120)
+    wait_for(lambda: "fit finished" in here.cli("show", key).stdout, what="the task's end", timeout_s=120)
 
     # The service runs on until its provider hears of the stop.
     bed.cli("partition", "site1|site2")

@@ -149,7 +149,7 @@ class Planner:
             )
         source = draft.source()
         if not source.strip():
-            return Summary(Fit.UNFILLED, [Note("Paste a compose file, or open one.")])
+            return Summary(Fit.UNFILLED, [Note("It needs a compose file, or the text of a deployment.")])
         try:
             made = self._plan(draft.ensemble())
         except Refusal as refusal:

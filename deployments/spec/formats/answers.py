@@ -92,7 +92,7 @@ class AllocationRow(TypedDict, total=False):
     early_ends: int
     restart_why: str
     ports: list[GivenPort]
-    exposed: list[int]
+    exposed: str
     deployment_id: str
     deployment_name: str
     owner_name: str

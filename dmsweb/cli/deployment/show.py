@@ -12,7 +12,7 @@ from deployments.spec.formats.answers import NEVER_HTTP, AllocationRow, GivenPor
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
-from dmsweb.pages.wording.rules.terms import without_groups
+from dmsweb.pages.wording.rules.terms import in_page_words, without_groups
 from node.machine.rules.binding import written
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word, word_of
@@ -87,7 +87,7 @@ def address_lines(session: Session, rows: Iterable[AllocationRow]) -> list[str]:
         (row.get("copy_of") or row["name"].rpartition(".")[2], port): row["deployment_id"]
         for row in rows
         if row["status"] == "running" and row["type"] == "service"
-        for port in row.get("exposed", ())
+        for port in map(int, row.get("exposed", "").split())
         if port not in NEVER_HTTP
     }
     return [
@@ -173,7 +173,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         out.table(
             table(
                 ["when", "event"],
-                [[moment(one["at"]), without_groups(one["text"], groups)] for one in document["events"]],
+                [
+                    [moment(one["at"]), in_page_words(without_groups(one["text"], groups))]
+                    for one in document["events"]
+                ],
             )
         )
 

@@ -13,7 +13,7 @@ from deployments.spec.formats.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import address_lines, next_step, state_word, tell_placement
-from dmsweb.pages.wording.rules.terms import without_groups
+from dmsweb.pages.wording.rules.terms import in_page_words, without_groups
 
 TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
@@ -47,9 +47,8 @@ class Steps:
         for event in self._session.pages(self._path, start=self._told):
             # A deployment of one allocation fails in the same words.
             if event["text"] != self._last:
-                self._session.output.log(
-                    f"  {without_groups(event['text'], _group_of(event['allocation_id']))}"
-                )
+                text = without_groups(event["text"], _group_of(event["allocation_id"]))
+                self._session.output.log(f"  {in_page_words(text)}")
             self._last = event["text"]
             self._told += 1
             self._said_at = time.monotonic()

@@ -38,6 +38,7 @@ def machines(session: Session, gpu: bool, no_charge: bool, least: float, memory:
     answer = session.call("/dms/node/deployment/plan/machines", asked)
 
     def people(out: Output) -> None:
+        out.wide = True  # a price that is cut would mislead
         listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
         out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), [[one["Why"]] for _, one in listed])
         for site in answer["Sites"]:
