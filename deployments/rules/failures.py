@@ -199,3 +199,8 @@ def _available(cause: str, exit_code: int | None, resources: ResourceSpec) -> st
     if (size := limits.get(cause)) is not None:
         return f"a limit of {show_bytes(size)}" if size else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else explain(cause) or "failed"
+
+
+def after_failures(early_ends: int) -> str:
+    """Return the end of the sentence about a start. It counts failures in a row, and neither updates nor restarts."""
+    return f", after {early_ends} failure{'s' if early_ends > 1 else ''} in a row" if early_ends else ""

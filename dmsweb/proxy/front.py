@@ -219,7 +219,10 @@ class Request:
             b"text/html" in given.get(b"accept", b"") and not self.socket and self.scope["method"] in SAFE
         )
         if not person or given.get(b"sec-fetch-dest", b"document") != b"document":
-            text = "You are not logged in, or your login has ended."
+            text = (
+                "You are not logged in, or your login has ended. Open this address in a browser. "
+                "A program needs a token, which `dms service-token new NAME` creates."
+            )
             if self.called:
                 text = (
                     f"Open {self.scheme}://{self.host}/ once in this browser, and call it with credentials."

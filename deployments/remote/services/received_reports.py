@@ -28,7 +28,7 @@ from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
-from deployments.rules.failures import CRASHES, Cause, failed
+from deployments.rules.failures import CRASHES, Cause, after_failures, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble.graph import far_dependencies
@@ -230,7 +230,7 @@ def ports_of(row: Allocation, public: Iterable[int]) -> list[GivenPort]:
 def _sentence(row: Allocation) -> str:
     where = f" on {row.node.name}"
     if row.status == Status.RUNNING:
-        return f"{row} started{where}" + (f" (attempt {row.attempt})" if row.attempt > 1 else "")
+        return f"{row} started{where}{after_failures(row.early_ends)}"
     if row.status == Status.FAILED:
         return failed(f"{row}{where}", row.reason, row.detail)
     if row.status == Status.PENDING:

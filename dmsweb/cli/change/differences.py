@@ -51,7 +51,7 @@ def plan_lines(plan: Mapping[str, Any]) -> Iterator[str]:
     if plan["Changed"]:
         yield from difference_lines(plan["Difference"])
         if plan["Stays"]:
-            yield f"also stays: {'; '.join(plan['Stays'])}"
+            yield f"it keeps: {'; '.join(plan['Stays'])}"
     yield from plan["Notes"]
     before, after = plan["PriceBefore"]["words"], plan["PriceAfter"]["words"]
     if not plan["Fits"]:

@@ -124,8 +124,8 @@ def _ended_words(answer: dict[str, Any]) -> str:
 
 @verb(
     "delete",
-    help="Delete a deployment that has ended, with its logs, timeline and kept containers. "
-    "The last one of its name takes its unnamed volumes along.",
+    help="Delete a deployment that has ended, with its logs, tokens and containers. Volumes with a name keep their "
+    "data, unless you give --volumes. Unnamed ones go with the last deployment of this name.",
 )
 @deployment_argument
 @click.option("--stop", "stops", is_flag=True, help="Stop it first, if it has not ended.")
@@ -133,8 +133,8 @@ def _ended_words(answer: dict[str, Any]) -> str:
     "--volumes",
     "-v",
     is_flag=True,
-    help="Also delete its volumes with their files. External ones stay, those of a project's folders, and those "
-    "that other deployments use.",
+    help="Also delete its volumes with their files. A volume stays if it is external, holds a folder of the project, "
+    "or is used by another deployment.",
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 @click.option(
@@ -217,7 +217,9 @@ def _delete(
 
     if not session.json:
         out = session.output
-        out.line(f"{name} ({answer['ID'][:8]}) {verb_form} deleted; a short record of each allocation stays")
+        out.line(
+            f"{name} ({answer['ID'][:8]}) {verb_form} deleted; the site only remembers who ran it, and when"
+        )
         for key in answer.get("OneOffs") or ():
             out.line(f"its one-off {key[:8]} {verb_form} deleted")
         _volumes_along(out, answer, verb_form)

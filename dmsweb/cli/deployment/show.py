@@ -90,8 +90,9 @@ def address_lines(session: Session, rows: Iterable[AllocationRow]) -> list[str]:
         for port in map(int, row.get("exposed", "").split())
         if port not in NEVER_HTTP
     }
+    site = f"{session.client.url}/deployments"
     return [
-        f"web address of {service}: {session.client.url}/deployments/{key[:8]}/open/{service}/{port}/"
+        f"open {service} in a browser, with your login: {site}/{key[:8]}/open/{service}/{port}/"
         for (service, port), key in pages.items()
     ]
 

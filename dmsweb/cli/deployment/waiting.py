@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import time
+from functools import cached_property
 from typing import Any
 
 from capabilities.rules.product import DMS
@@ -39,6 +40,11 @@ class Steps:
         self._key = deployment_id
         self._began = self._said_at = time.monotonic()
 
+    @cached_property
+    def _groups(self) -> set[str]:
+        """The names of its ensemble nodes, which sentences leave out."""
+        return set(self._session.deployment(self._key)["ensemble"]["V1"]["nodes"])
+
     def tell(self, *, last: bool = False) -> None:
         """Print what is new, if the last look was long enough ago or there will be no other."""
         if not last and time.monotonic() < self._next:
@@ -47,7 +53,7 @@ class Steps:
         for event in self._session.pages(self._path, start=self._told):
             # A deployment of one allocation fails in the same words.
             if event["text"] != self._last:
-                text = without_groups(event["text"], _group_of(event["allocation_id"]))
+                text = without_groups(event["text"], self._groups)
                 self._session.output.log(f"  {in_page_words(text)}")
             self._last = event["text"]
             self._told += 1
@@ -65,11 +71,6 @@ class Steps:
         rows = [row for row in _allocations(self._session, self._key) if not _is_up(row)]
         steps = [f"{row['name']}: {row.get('progress') or row['status']}" for row in rows[:3]]
         return "; ".join(filter(None, [document["reason"], *steps])) or state_word(document).lower()
-
-
-def _group_of(allocation_id: str | None) -> list[str]:
-    """Return the ensemble node in the id of an allocation."""
-    return [allocation_id.partition("_")[2].partition(".")[0]] if allocation_id else []
 
 
 def wait_for(session: Session, deployment_id: str, timeout_s: float, told: int = 0) -> DeploymentRow:

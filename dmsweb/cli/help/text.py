@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Iterator
 from functools import cache
@@ -79,7 +80,8 @@ def options_of(ctx: click.Context) -> dict[str, list[tuple[str, str]]]:
 
 def summary_of(ctx: click.Context) -> str:
     """Return the first sentence of a command's help."""
-    return f"{(ctx.command.help or '').partition('. ')[0].partition(': ')[0].removesuffix('.')}."
+    plain = re.sub(r" \([^)]*\)", "", ctx.command.help or "")
+    return f"{re.split(r'[.:;] ', plain)[0].removesuffix('.')}."
 
 
 def write_help(ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
@@ -60,8 +61,8 @@ def _show(session: Session, address: str, *, browser: bool, until: str = "") -> 
         session.output.json_line({"address": address})
     else:
         session.output.line(f"{address}{until}")
-    if browser and sys.stderr.isatty():
-        webbrowser.open(address)
+    if not (browser and sys.stderr.isatty() and webbrowser.open(address)) and not (session.json or until):
+        session.output.log(f"open it in a browser, with your login; for curl: {DMS} service-token new NAME")
 
 
 def _port(session: Session, deployment: str, allocation: str) -> int:

@@ -93,7 +93,7 @@ def files_elsewhere(side):
     (side.folder / "env" / ".env").write_text("V=elsewhere")
     yield sorted(side.say("config", "--services"))
     yield side.say("-f", "compose.yaml", "--project-directory", "env", "config").count("elsewhere") > 0
-    (side.folder / "compose.yaml").write_text("services: {web: {image: a, ports: 80}}")
+    (side.folder / "compose.yaml").write_text("services: {web: {command: without an image}}")
     yield side.run("config", "-q", check=False).returncode
     (side.folder / "compose.yaml").write_text(COMPOSE)
 

@@ -33,7 +33,7 @@ from deployments.lifecycle.allocation.services.recovery import (
 from deployments.models import DOCUMENTS, LOCK_ORDER, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
-from deployments.rules.failures import Cause, explain, failed
+from deployments.rules.failures import Cause, after_failures, explain, failed
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
 from deployments.services.timeline import announce, lines_together, record
@@ -152,7 +152,7 @@ def _started(starts: Sequence[tuple[Allocation, Started]], now: datetime) -> dic
         AllocationAttempt.objects.filter(allocation=row.pk, ended_at=None).update(started_at=report.at)
         if row.deployment.site:
             meter_start(row, report.at, now)
-        text = f"{row} started" + (f" (attempt {row.attempt})" if row.attempt > 1 else "")
+        text = f"{row} started{after_failures(row.early_ends)}"
         record(row.deployment, EventKind.ALLOCATION, text, allocation=row, status=Status.RUNNING)
         if row.restarting:
             group_goes_on(row.deployment_id)

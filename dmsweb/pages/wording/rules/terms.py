@@ -34,6 +34,7 @@ _SENTENCES: Final = (
     (r"^shutdown (?=because|requested)", "stop "),
     (r"^asking for bids again$", "looking for a machine again"),
     (r"^placing here again$", "looking for a machine again"),
+    (r" bids for \d+ nodes?$", " has room"),
     (r"^committing on ", "reserving room on "),
     (r"^committed \d+ allocations?$", "room is reserved"),
     (r"^committed for ", "room is reserved for "),

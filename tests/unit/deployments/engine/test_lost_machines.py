@@ -80,7 +80,7 @@ def test_what_asks_for_it_is_placed_anew_once_the_machine_must_have_ended_it(
     assert on_lost_nodes(timezone.now()) == []
     told = list(deployment.events.values_list("text", flat=True))
     assert "placing here again" in told
-    assert "here.one started (attempt 2)" in told
+    assert told.count("here.one started") == 2
 
 
 @pytest.mark.parametrize("node", [{"failure_recovery": "stay_down"}, {"peer": "it"}])

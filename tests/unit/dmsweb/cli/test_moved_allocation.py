@@ -142,7 +142,7 @@ def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved:
         lines = moved.get("/events/", allocation=key, ordering="id")["items"]
         return [line["text"] for line in lines if "started" in line["text"]]
 
-    assert starts(moved.id) == ["here.web started", "here.web started (attempt 2)"]
+    assert starts(moved.id) == ["here.web started", "here.web started"]
     assert starts(f"{moved.id}~1") == ["here.web started"]
 
 

@@ -20,6 +20,7 @@ from dmsweb.accounts.mail import OWN
 from dmsweb.accounts.models import User
 from dmsweb.backup import tasks as backups
 from node.actors.invocation import invoke
+from node.alarm import services as alarms
 from node.alarm.services import grants_tell, sites_tell
 from node.firewall.rules.egress import Proof
 from node.firewall.services import record
@@ -80,6 +81,8 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     newly_lost(timezone.now() - timedelta(minutes=1))
     record(site.node, Proof(False, "a guest has reached the host"))
     monitor.troubles()
+    patch.setattr(alarms, "late_s", lambda: 600.0)
+    alarms.delay_tell()
     services.grant(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
     grants_tell(timezone.now() + timedelta(days=90))
     there = Provider()
