@@ -75,7 +75,7 @@ def test_an_owner_pools_a_machine_sees_what_runs_on_it_and_pauses(sites: tuple[S
         form.fill("#source", json.dumps(SERVICE))
         question = form.locator("[data-consent]")
         expect(question).to_contain_text("0.10 EUR an hour")
-        expect(question).to_contain_text("can read its files and secrets")
+        expect(question).to_contain_text("can read the files and secrets of this work")
         expect(question).to_be_in_viewport()
         clean(admin)
         question.get_by_role("checkbox").check()

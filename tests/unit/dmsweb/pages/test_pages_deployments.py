@@ -323,12 +323,12 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
     Allocation.objects.filter(pk=row.pk).update(
-        attempt=2, restart_at=timezone.now(), desired_why="oom_killed: more than 64 MiB"
+        attempt=2, early_ends=1, restart_at=timezone.now(), desired_why="oom_killed: more than 64 MiB"
     )
     row.attempts.update(cause="oom_killed", exit_code=137, ended_at=timezone.now())
     row.attempts.create(number=2, execution_id="second", why="oom_killed: more than 64 MiB")
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for words in ("Restarting", "oom_killed: more than 64 MiB", "attempt 2"):
+    for words in ("Restarting", "oom_killed: more than 64 MiB", "ended 1 time in a row"):
         assert words in page
     path = f"/api/v1/allocations/{row.pk}/"
     assert people.client("bob").get(path).json()["restart_why"] == "oom_killed: more than 64 MiB"

@@ -50,7 +50,7 @@ def test_a_lent_machine_is_offered_with_owner_and_price_and_needs_consent(browse
     summary, lent = answer.context["summary"], answer.context["places"][-1]
     assert (lent.peer_id, lent.owner, lent.fit, lent.price) == (there.peer_id, owner, Fit.NOW, "0.30 EUR/h")
     assert (summary.owners, summary.costs) == ([(owner, True)], "0.30 EUR")
-    assert b"can read its files and secrets" in answer.content
+    assert b"can read the files and secrets of this work" in answer.content
     asked = browser.post(NEW, form)
     assert b'id="summary-consent" tabindex="-1" autofocus' in asked.content
     assert not Deployment.objects.exists()
