@@ -69,7 +69,6 @@ ELSEWHERE = {
     "docker run -d -e POSTGRES_PASSWORD=secret -p 5434:5432 --network mynetwork postgres": "compose up -d",
     "docker compose watch  # more": "compose up -d",
     "docker compose up --watch": "compose up -d",
-    "docker compose config": "validate",
 }
 
 

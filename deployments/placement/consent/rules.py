@@ -99,7 +99,7 @@ def consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal:
     names = " and ".join(f"{one['name']} ({one['price'] or 'no price'})" for one in strangers)
     return Refusal(
         CONSENT_NEEDED,
-        f"it would run at {names}, whose owner can read the files and secrets of this work, and {person} has not accepted that",
+        f"it would run at {names}, whose owner can read its files and secrets, and {person} has not accepted that",
         status=409,
         hint=f"{person} can accept it: {DMS} accept-site {strangers[0]['site']}",
         consent=list(strangers),

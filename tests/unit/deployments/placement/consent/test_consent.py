@@ -73,7 +73,7 @@ def question(there: Provider) -> list[dict[str, Any]]:
 
 def test_a_page_asks_once_when_only_another_owner_fits(here: House, there: Provider) -> None:
     assert ask(here, "plan", Ensemble=tree())["consent"] == question(there)
-    with pytest.raises(Refusal, match="can read the files and secrets of this work") as refused:
+    with pytest.raises(Refusal, match="can read its files and secrets") as refused:
         ask(here, "new", Ensemble=tree())
     assert refused.value.members == {"consent": question(there)}
     assert not Deployment.objects.exists()
