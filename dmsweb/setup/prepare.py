@@ -44,6 +44,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         django.setup()
     # Modules with models can only be imported after django.setup().
     from django.conf import settings
+    from django.utils import timezone
 
     from dmsweb.accounts.roles import roles_ensure
     from dmsweb.database.record import note
@@ -52,6 +53,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     from dmsweb.setup.entering import identity_note
     from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
     from dmsweb.setup.upgrade import beside_supervisor, upgrading
+    from dmsweb.setup.upgraded import upgrade_note
     from node.models import Node
 
     home = settings.DMS_HOME
@@ -72,6 +74,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         roles_ensure()
         local_token_ensure()
         identity_note(node)
+        upgrade_note(home, timezone.now())
     return Prepared(
         keys={"dms": key.marshal().hex()},
         admin_password=password,

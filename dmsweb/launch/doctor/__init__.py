@@ -9,7 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import containers, gpu, host, identity, machines, network, programs, sandbox
+from dmsweb.launch.doctor import (
+    containers,
+    gpu,
+    host,
+    identity,
+    machines,
+    network,
+    programs,
+    sandbox,
+    upgrade,
+)
 from dmsweb.launch.doctor.check import Check
 
 
@@ -37,4 +47,4 @@ def examine(home: Home, *, port: int | None = None) -> list[Check]:
         network.packages,
         identity.provider,
     ]
-    return [found for check in checks if (found := check())]
+    return [found for check in checks if (found := check())] + upgrade.following(home)

@@ -1,0 +1,134 @@
+"""Finds out from which release a site comes, and which steps of the upgrade apply to it. `doctor` reads the note."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Final
+
+from django.conf import settings
+from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
+from django.db.models import QuerySet
+
+from capabilities.people.models import RoleHolding
+from deployments.models import Deployment, Job, Sharing, Transfer, WebAddress
+from deployments.rules.states import UNFINISHED
+from dmsweb.accounts.models import ApiToken, User
+from dmsweb.home import Home, write_private
+from dmsweb.launch.doctor.upgrade import NOTE, steps_from
+from node.models import Allowance, LoggerSettings, Node, Peer, SiteSettings, Volume
+
+# The site cannot tell that somebody has taken a step, so it names the steps for a while.
+SHOWN_FOR: Final = timedelta(days=30)
+FIRST: Final = "0001_initial"
+# The first migration of `deployments` that each release lacks, from the oldest release on.
+LACKED: Final = {
+    "0.1": "0018_manifest_from_rows",
+    "0.2": "0036_person_of_a_job",
+    "0.3": "0068_hook_workflow_and_version_restores",
+}
+SUPPLIES: Final = (
+    "DMS_OPEN_CONNECTIONS_MAX",
+    "DMS_LOG_FOLLOWERS_MAX",
+    "DMS_EXEC_SESSIONS_MAX",
+    "DMS_LIVE_SOCKETS_MAX",
+    "DMS_QUEUE_MAX",
+    "DMS_IMAGES_MAX_BYTES",
+    "DMS_VM_IMAGES_MAX_BYTES",
+    "DMS_VM_IMAGES_MAX_COUNT",
+)
+
+# A sign gets the time of the upgrade. It returns the names of the things that need the step, or only whether any do.
+Sign = Callable[[datetime], Iterable[str] | bool]
+
+
+def _older(upgraded_at: datetime) -> QuerySet[Deployment]:
+    """Return the unfinished deployments of this site's people that have had no new version since the upgrade."""
+    return Deployment.objects.filter(
+        status__in=UNFINISHED, job__isnull=True, created_at__lt=upgraded_at
+    ).exclude(version__number__gt=1, version__created_at__gt=upgraded_at)
+
+
+def _saying(pattern: str, upgraded_at: datetime) -> Iterable[str]:
+    """Return the older deployments whose ensemble, as JSON, has the pattern."""
+    documents = _older(upgraded_at).values_list("name", "version__ensemble")
+    return (name for name, ensemble in documents.iterator() if re.search(pattern, json.dumps(ensemble)))
+
+
+def _has_managers(upgraded_at: datetime) -> bool:
+    older = _older(upgraded_at)
+    return (
+        Sharing.objects.filter(deployment__in=older, level="manage").exists()
+        or older.filter(team__isnull=False, team_level="manage").exists()
+        or ApiToken.objects.filter(created__lt=upgraded_at, deployment__gt="", revoked_at=None).exists()
+    )
+
+
+SIGNS: Final[Mapping[str, Sign]] = {
+    "operators": lambda _: RoleHolding.objects.filter(role__name="operator").exists(),
+    "moved_volumes": lambda at: Transfer.objects.filter(
+        update__isnull=False, state="done", created_at__lt=at
+    ).values_list("name", flat=True),
+    "step_lease": lambda _: "DMS_STEP_LEASE_S" in os.environ,
+    "shared_service": lambda _: settings.DMS_HOME.of_service and connection.vendor == "postgresql",
+    "mail": lambda _: "DMS_EMAIL_HOST" in os.environ or SiteSettings.objects.exclude(mail_host="").exists(),
+    "other_sites": lambda _: Peer.objects.exists(),
+    "contracts": partial(_saying, r'"contracts": \{"'),
+    "redeploy": partial(_saying, r'"failure_recovery": "redeploy"'),
+    "several_containers": partial(_saying, r'"executor": "docker".*"executor": "docker"'),
+    "redundancy": partial(_saying, r'"redundancy": [1-9]'),
+    "disputed_volumes": lambda _: Volume.objects.filter(disputed=True).values_list("name", flat=True),
+    "managers": _has_managers,
+    "published": lambda at: (
+        WebAddress.objects.filter(created_at__lt=at)
+        .exclude(access="login")
+        .values_list("deployment_name", flat=True)
+    ),
+    "supplies": lambda _: (name for name in SUPPLIES if name in os.environ),
+    "provider_groups": lambda _: (
+        ("DMS_OIDC_GROUPS" in os.environ and "DMS_OIDC_OMITS_EMPTY_GROUPS" not in os.environ)
+        or SiteSettings.objects.filter(login_groups__gt="", login_omits_empty_groups=False).exists()
+    ),
+    "guests": lambda at: Job.objects.filter(
+        deployment__status__in=UNFINISHED, deployment__created_at__lt=at
+    ).exists(),
+    "otlp": lambda _: LoggerSettings.objects.filter(apm_lines_only=True).exists(),
+    "allowances": lambda _: Allowance.objects.exists(),
+    "people": lambda at: User.objects.filter(date_joined__lt=at).count() > 1,
+}
+
+
+def recent_upgrade(now: datetime) -> tuple[str, datetime] | None:
+    """Return the oldest release that the site has left within `SHOWN_FOR`, and when it did.
+
+    A site has run a release if its first node is older than a migration that this release lacks. Rows that are older
+    than all migrations were moved here from another database, whose history is unknown.
+    """
+    recorded = MigrationRecorder(connection).migration_qs.filter(app="deployments")
+    applied: dict[str, datetime] = dict(recorded.values_list("name", "applied"))
+    born = Node.objects.order_by("created_at").values_list("created_at", flat=True).first()
+    if born is None or FIRST not in applied or born < applied[FIRST]:
+        return None
+    left = ((release, applied[name]) for release, name in LACKED.items() if name in applied)
+    return next(((release, at) for release, at in left if born < at and now - at < SHOWN_FOR), None)
+
+
+def upgrade_note(home: Home, now: datetime) -> None:
+    """Write down which steps apply, or remove the note if there was no recent upgrade."""
+    if (upgrade := recent_upgrade(now)) is None:
+        home.path(*NOTE).unlink(missing_ok=True)
+        return
+    release, upgraded_at = upgrade
+    signs: dict[str, list[str]] = {}
+    for sign in (step.sign for step in steps_from(release) if step.sign):
+        found = SIGNS[sign](upgraded_at)
+        names = [] if isinstance(found, bool) else sorted(set(found))
+        if found is True or names:
+            signs[sign] = names
+    note = {"release": release, "day": f"{upgraded_at:%Y-%m-%d}", "signs": signs}
+    write_private(home.path(*NOTE), json.dumps(note))

@@ -1,0 +1,85 @@
+"""After an upgrade, `doctor` names the steps that apply to the site."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
+from django.utils import timezone
+
+from deployments.models import Deployment
+from dmsweb.home import Home
+from dmsweb.launch.doctor.upgrade import following, steps
+from dmsweb.setup.upgraded import FIRST, LACKED, SHOWN_FOR, SIGNS, upgrade_note
+from tests.support.require import ROOT
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Home:
+    """The home of a site with a node, and with a deployment that has two containers and a standby."""
+    node = world.make_node()
+    container = world.allocation("service", executor="docker", execution={"type": "docker", "image": "x"})
+    document = world.ensemble({"a": container, "b": container})
+    next(iter(document["nodes"].values()))["redundancy"] = 1
+    Deployment.objects.filter(pk=world.submit(node, world.make_owner(), document).pk).update(name="shop")
+    found = Home(tmp_path)
+    found.create()
+    return found
+
+
+def upgrade(lacked: str) -> None:
+    """Record that the migrations from `lacked` on have run just now, and the others before the site began."""
+    recorded = MigrationRecorder(connection).migration_qs.filter(app="deployments")
+    recorded.update(applied=timezone.now() - timedelta(days=400))
+    recorded.filter(name__gte=lacked).update(applied=timezone.now())
+
+
+def told(home: Home, after: timedelta = timedelta()) -> list[str]:
+    upgrade_note(home, timezone.now() + after)
+    return [check.detail for check in following(home)]
+
+
+def test_each_sign_has_a_step_and_each_release_its_migration() -> None:
+    assert {step.sign for step in steps()} - {""} == SIGNS.keys()
+    assert {step.release for step in steps()} == LACKED.keys()
+    assert {FIRST, *LACKED.values()} <= {one.stem for one in (ROOT / "deployments" / "migrations").iterdir()}
+
+
+def test_a_new_site_gets_no_steps(home: Home) -> None:
+    assert told(home) == []
+
+
+def test_it_names_the_deployments_that_need_a_step(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DMS_QUEUE_MAX", "10")
+    upgrade(LACKED["0.1"])
+    summary, *found = told(home)
+    assert summary.startswith("from release 0.1 on ")
+    assert found == [
+        "you have deployments with several containers that run: shop",
+        "you have ensembles with `redundancy` that run: shop",
+        "you have a size of your own for a common supply, such as `DMS_QUEUE_MAX`: DMS_QUEUE_MAX",
+    ]
+    assert all(check.hint and "](" not in check.hint and not check.needed for check in following(home)[1:])
+
+
+def test_the_steps_of_earlier_releases_do_not_apply(home: Home) -> None:
+    upgrade(LACKED["0.3"])
+    (summary,) = told(home)
+    assert summary.startswith("from release 0.3 on ")
+
+
+def test_the_steps_go_after_a_while(home: Home) -> None:
+    upgrade(LACKED["0.2"])
+    assert told(home)
+    assert told(home, after=SHOWN_FOR) == []
+
+
+def test_a_move_to_another_database_is_no_upgrade(home: Home) -> None:
+    upgrade(FIRST)
+    assert told(home) == []
