@@ -1,4 +1,4 @@
-# `mkdocs build` makes a static site of docs/. The order of its pages is that of the README, as in Help.
+# `mkdocs build` makes a static site of docs/. The order of its pages is that of docs/contents.md, as in Help.
 site_name: dmsweb
 strict: true
 hooks: [deploy/manual.py]

@@ -1,4 +1,4 @@
-"""How MkDocs builds the manual: the README is its first page, and gives the order of the others, as in Help.
+"""How MkDocs builds the manual: the README is its first page, and the others have the order of Help.
 
 mkdocs.yml names this file.
 """
@@ -15,7 +15,7 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT))
-from dmsweb.manual.contents import chapters  # noqa: E402 - found only now
+from dmsweb.manual.contents import CONTENTS, chapters  # noqa: E402 - found only now
 from dmsweb.manual.pages import anchor_of  # noqa: E402
 
 LINK_TO_SOURCE = re.compile(r"\[([^\]]+)\]\(\.\./([^)]+)\)")
@@ -26,6 +26,7 @@ def on_config(config: MkDocsConfig) -> None:
     """Order the pages, and give headings the anchors that they have in Help."""
     config.nav = [
         {"Overview": "index.md"},
+        {"Contents": f"{CONTENTS}.md"},
         *({one.title: [{page.title: f"{page.name}.md"} for page in one.entries]} for one in chapters()),
     ]
     config.mdx_configs["toc"] = {"slugify": lambda title, _separator: anchor_of(title)}

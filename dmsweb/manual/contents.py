@@ -1,4 +1,4 @@
-"""The files of the manual, and its table of contents, which is the tables of the README."""
+"""The files of the manual, and its table of contents, which is the tables of `docs/contents.md`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,21 @@ from pathlib import Path
 from capabilities.rules.product import ROOT
 
 DOCS = ROOT / "docs"
+CONTENTS = "contents"
+# The pages that have gone, and those that have their text now. Help leads from the old address to the new one.
+MOVED = {
+    "dashboard": "guide-pages",
+    "deployment-page": "guide-browser",
+    "stop-and-start": "guide-stop",
+    "tour-join": "guide-pool",
+    "tour-run": "guide-site",
+    "tour-work": "guide-browser",
+    "your-own-image": "guide-image",
+}
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-# | [Title](docs/name.md) | topic |
+# | [Title](name.md) | topic |
 ROW = re.compile(r"^\| (.+) \| (.+) \|$", re.MULTILINE)
-LINK = re.compile(r"\[([^\]]+)\]\(docs/([\w-]+)\.md\)")
+LINK = re.compile(r"\[([^\]]+)\]\(([\w-]+)\.md\)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +46,8 @@ class Chapter:
 
 @cache
 def chapters() -> tuple[Chapter, ...]:
-    """Return each heading of the README whose table lists pages."""
-    _, *parts = HEADING.split((ROOT / "README.md").read_text(encoding="utf-8"))
+    """Return each heading of the contents whose table lists pages."""
+    _, *parts = HEADING.split((DOCS / f"{CONTENTS}.md").read_text(encoding="utf-8"))
     found = (Chapter(title, _entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True))
     return tuple(chapter for chapter in found if chapter.entries)
 

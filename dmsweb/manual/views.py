@@ -6,11 +6,11 @@ import mimetypes
 
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse
-from django.shortcuts import render
+from django.shortcuts import redirect, render
 from django.views.decorators.cache import cache_control
 from django.views.decorators.http import require_safe
 
-from dmsweb.manual.contents import attachments, chapter_of, chapters, sources
+from dmsweb.manual.contents import MOVED, attachments, chapter_of, chapters, sources
 from dmsweb.manual.pages import page_of
 from dmsweb.manual.search import search
 
@@ -32,6 +32,8 @@ def contents(request: HttpRequest) -> HttpResponse:
 @login_required
 def page(request: HttpRequest, name: str) -> HttpResponse:
     """Show one page, beside its sections and the other pages of its chapter."""
+    if name in MOVED:
+        return redirect("help-page", MOVED[name], permanent=True)
     if name not in sources():
         raise Http404("the manual has no such page")
     return render(request, "manual/page.html", {"page": page_of(name), "chapter": chapter_of(name)})

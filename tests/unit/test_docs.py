@@ -12,9 +12,11 @@ import pytest
 
 from capabilities.rules.numbers import Numbers
 from dmsweb.cli.common.command_line import WithCommand
+from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
 from dmsweb.manual.references import references
 from dmsweb.manual.references.variables import GROUPS
+from tests.support.guide import guide_pages, steps_of
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
@@ -80,12 +82,20 @@ def test_commands_exist(page: Path) -> None:
                 assert option[0] in known | {"--help"}, f"./dms{line}: {command.name} has no {option[0]}"
 
 
-def test_each_page_is_linked_from_the_readme() -> None:
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    linked = {link.partition("#")[0] for link in LINK.findall(readme)}
-    assert [
-        page.name for page in PAGES if page.parent == ROOT / "docs" and f"docs/{page.name}" not in linked
-    ] == []
+def test_the_readme_has_at_most_fifteen_links() -> None:
+    assert len(LINK.findall((ROOT / "README.md").read_text(encoding="utf-8"))) <= 15
+
+
+def test_the_guide_is_short_and_has_twenty_words() -> None:
+    assert sum(page.stat().st_size for page in guide_pages()) <= 100_000
+    assert (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
+
+
+def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
+    assert len([step for page in guide_pages() for step in steps_of(page)]) > 40
+    for page in (ROOT / "README.md", *guide_pages()):
+        verbs = {line.split()[0] for line in COMMAND.findall(page.read_text(encoding="utf-8")) if line}
+        assert verbs.isdisjoint({*ALIASES, "get"}), page.name
 
 
 def test_the_generated_files_are_those_of_the_code() -> None:

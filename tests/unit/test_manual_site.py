@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.manual.contents import DOCS, chapters, sources
+from dmsweb.manual.contents import CONTENTS, DOCS, chapters, sources
 from dmsweb.manual.pages import page_of
 from tests.support.require import ROOT
 
@@ -33,7 +33,7 @@ def words(markup: str) -> list[str]:
 
 def test_the_pages_have_the_order_of_help(built: Path) -> None:
     listed = re.findall(r'class="reference internal" href="([\w-]+)/"', (built / "index.html").read_text())
-    assert listed == [entry.name for chapter in chapters() for entry in chapter.entries]
+    assert listed == [CONTENTS, *(entry.name for chapter in chapters() for entry in chapter.entries)]
 
 
 def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:

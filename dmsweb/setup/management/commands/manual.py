@@ -11,9 +11,9 @@ from dmsweb.manual.references import references
 
 
 class Command(BaseCommand):
-    """Run it after a change of a command, a listed setting or the format of ensembles."""
+    """Run it after a change of a command, a limit, a listed setting or the format of ensembles."""
 
-    help = "Write the references of commands and settings, and the schema of ensembles, into docs/."
+    help = "Write the generated pages of the manual, and the schema of ensembles, into docs/."
     requires_system_checks = ()
 
     def handle(self, *args: Any, **options: Any) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 from django.urls import resolve
 
-from dmsweb.manual.contents import attachments, chapters, sources
+from dmsweb.manual.contents import CONTENTS, MOVED, attachments, chapters, sources
 from dmsweb.manual.pages import page_of, parse
 from dmsweb.manual.search import search
 from tests.support.require import ROOT
@@ -19,7 +19,7 @@ from tests.unit.dmsweb.conftest import People
 
 def test_the_contents_list_every_page_once() -> None:
     listed = [entry.name for chapter in chapters() for entry in chapter.entries]
-    assert sorted(listed) == sorted(sources())
+    assert sorted([CONTENTS, *listed]) == sorted(sources())
 
 
 def test_every_link_and_picture_in_help_leads_somewhere() -> None:
@@ -42,6 +42,14 @@ def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: Peopl
     assert "unsafe" not in page["Content-Security-Policy"]
     assert bob.get("/help/file/pictures/chain.svg")["Content-Type"] == "image/svg+xml"
     assert bob.get("/help/file/ensemble.schema.json").json()["title"] == "Ensemble"
+
+
+def test_the_address_of_a_page_that_has_gone_leads_on(people: People) -> None:
+    bob = people.client("bob")
+    assert MOVED.keys().isdisjoint(sources())
+    for former, present in MOVED.items():
+        answer = bob.get(f"/help/{former}/", follow=True)
+        assert (answer.redirect_chain, answer.status_code) == ([(f"/help/{present}/", 301)], 200)
 
 
 @pytest.mark.parametrize("path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/queue.md"])

@@ -20,7 +20,9 @@ from workers.executors.docker.rules.dockerfile import Unbuildable, needed, stage
 
 MANUAL = {
     what: int(most.replace(",", ""))
-    for most, what in re.findall(r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / "docs" / "limits.md").read_text())
+    for most, what in re.findall(
+        r"(?m)^\| ([0-9,]+) \| (.+?) \|", (ROOT / "docs" / "limit-numbers.md").read_text()
+    )
 }
 DOCKER = {"type": "docker", "image": "x"}
 SIZES = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}

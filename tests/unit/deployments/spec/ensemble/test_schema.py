@@ -1,4 +1,4 @@
-"""The JSON Schema accepts what the parser accepts without a warning, and docs/ensembles.md lists the same members."""
+"""The JSON Schema accepts what the parser accepts without a warning, and the manual lists the same members."""
 
 import re
 from pathlib import Path
@@ -23,7 +23,7 @@ from deployments.spec.ensemble.workload.reading import SHAPES
 
 HOME = Path(__file__).resolve().parents[5]
 EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))
-PAGE = (HOME / "docs" / "ensembles.md").read_text()
+PAGE = (HOME / "docs" / "ensemble-members.md").read_text()
 SCHEMA = ensemble_schema()
 
 
@@ -32,7 +32,7 @@ def test_schema_is_a_schema():
 
 
 def table_of_the_page(heading: str) -> list[list[str]]:
-    """Return the cells of the rows of the table under a heading of docs/ensembles.md."""
+    """Return the cells of the rows of the table under a heading of docs/ensemble-members.md."""
     section = re.split(rf"^#+ {heading}$", PAGE, flags=re.MULTILINE)[1].split("\n#")[0]
     lines = [line for line in section.splitlines() if line.startswith("| ")]
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[1:]]
@@ -47,11 +47,11 @@ def names_in(cell: str) -> list[str]:
     ("heading", "schema"),
     [
         ("Root", model.Ensemble.schema()),
-        ("Allocation", model.AllocationSpec.schema()),
-        ("Update and rollback", model.UpdateSpec.schema()),
-        ("Health check", model.HealthcheckSpec.schema()),
-        ("Volumes", model.VolumeSpec.schema()),
-        ("Node", model.NodeSpec.schema()),
+        ("allocations", model.AllocationSpec.schema()),
+        ("allocations.update", model.UpdateSpec.schema()),
+        ("allocations.healthcheck", model.HealthcheckSpec.schema()),
+        ("allocations.volume", model.VolumeSpec.schema()),
+        ("nodes", model.NodeSpec.schema()),
     ],
 )
 def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
@@ -61,31 +61,30 @@ def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
         about = " ".join(rows[name]).replace('"', "")
         assert set(member.get("enum", ())) <= set(names_in(about)), name
         assert name not in schema.get("required", ()) or "required" in about, name
-        assert not member.get("default") or str(member["default"]) in rows[name][-1], name
+        assert not member.get("default") or str(member["default"]).lower() in rows[name][-1].lower(), name
 
 
 def test_the_page_lists_each_member_of_resources():
-    found = set()
-    for first, about in table_of_the_page("Resources"):
-        part, _, name = names_in(first)[0].partition(".")
-        found |= {(part, each) for each in ([name, *names_in(first)[1:]] if name else names_in(about))}
     parts = {
         "cpu": resources.CPU,
         "ram": resources.RAM,
         "disk": resources.DISK,
         "gpus": resources.GpuSpec.members(),
     }
-    assert found == {(part, name) for part, table in parts.items() for name in table}
+    for part, members in parts.items():
+        assert {row[0].strip("`") for row in table_of_the_page(f"allocations.resources.{part}")} == set(
+            members
+        )
 
 
 def test_the_page_lists_the_members_of_each_execution():
     rows = {
-        name: {*names_in(row[1]), *names_in(row[2])}
-        for row in table_of_the_page("Execution")
+        name: set(names_in(row[1]))
+        for row in table_of_the_page("Members of each executor")
         for name in names_in(row[0])
     }
     known = {executor: shape.known - {"type"} for executor, shape in SHAPES.items()}
-    assert rows == known | {"null": set()}
+    assert rows == known
 
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)

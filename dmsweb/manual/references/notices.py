@@ -1,0 +1,30 @@
+"""The kinds of notices, with the occasions that `notices.toml` gives for each."""
+
+from __future__ import annotations
+
+from dmsweb.manual.references.tables import declared, page, table
+from node.notice.rules.kinds import ABOUT, Kind, Way, wanted
+
+INTRODUCTION = """\
+# When a notice is sent
+
+`python manage.py manual` generates this page. [Notices](notices.md) says how they reach you, and
+[what stays quiet](notices.md#what-stays-quiet)."""
+
+
+def notices_page() -> str:
+    """Return the page in Markdown."""
+    return page(
+        INTRODUCTION, "## For a person", _table(operators=False), "## For an operator", _table(operators=True)
+    )
+
+
+def _table(*, operators: bool) -> str:
+    occasions = declared("notices")
+    rows = [
+        (f"`{kind}`", one["when"], one.get("until", ""), "yes" if wanted(Way.MAIL, {}, kind) else "no")
+        for kind in Kind
+        if ABOUT[kind].operators == operators
+        for one in occasions[kind]
+    ]
+    return table(("kind", "is sent when", "is one notice until", "by mail at first"), rows)

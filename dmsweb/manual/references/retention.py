@@ -1,0 +1,76 @@
+"""The reference of retention, from the rules by which the worker deletes rows."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
+
+from django.apps import apps
+
+from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
+from dmsweb.manual.references.tables import amount, page, table, variable
+
+INTRODUCTION = """\
+# Retention: how long data is kept
+
+An ended deployment stays for {deployment}, with its versions and its timeline. `DMS_DEPLOYMENT_KEPT_S=0` keeps it until
+you delete it. [Environment variables](environment.md) has the times of logs, results, uploaded files and images.
+
+The worker deletes expired rows once an hour (`DMS_RETENTION_SWEEP_S`). SQLite's file does not shrink, but reuses the
+space. Run `VACUUM` while the site is down if the file was once much larger. `python manage.py manual` generates this
+page."""
+NUMBER = re.compile(r"NUMBERS\.(\w+)")
+
+
+def retention_page() -> str:
+    """Return the page in Markdown."""
+    found = sorted(_rules(), key=lambda pair: pair[0].model)
+    expiring = [
+        (f"`{rule.model}`", rule.why, _kept(rule, source))
+        for rule, source in found
+        if not isinstance(rule, Follows | Stays)
+    ]
+    following = [(f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in found if isinstance(rule, Follows)]
+    staying = [(f"`{rule.model}`", rule.why) for rule, _ in found if isinstance(rule, Stays)]
+    return page(
+        INTRODUCTION.format(deployment=amount("deployment_kept_s")),
+        "## Rows that expire",
+        table(("table", "rule", "default"), expiring),
+        "## Rows that go with another",
+        table(("table", "goes with"), following),
+        "## Rows that stay",
+        table(("table", "reason"), staying),
+    )
+
+
+def _rules() -> Iterator[tuple[Rule, str]]:
+    """Yield each rule with the source that declares it. Only that has the names of its settings."""
+    for config in apps.get_app_configs():
+        if find_spec(name := f"{config.name}.retention"):
+            module = import_module(name)
+            calls = [
+                ast.unparse(one) for one in ast.walk(ast.parse(inspect.getsource(module))) if _is_rule(one)
+            ]
+            for rule in module.RULES:
+                source = next((one for one in calls if one.startswith(_beginning(rule))), "")
+                calls = [one for one in calls if one is not source]
+                yield rule, source
+
+
+def _is_rule(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and any(one.arg == "why" for one in node.keywords)
+
+
+def _beginning(rule: Rule) -> str:
+    return f"{type(rule).__name__}(model={rule.model!r}"
+
+
+def _kept(rule: Rule, source: str) -> str:
+    names = NUMBER.findall(inspect.getsource(rule.by) if isinstance(rule, Swept) else source)
+    if not names and isinstance(rule, Aged | Newest):
+        return f"{rule.most:,}" if isinstance(rule, Newest) else ""
+    return "; ".join(f"{amount(name)} ({variable(name)})" for name in dict.fromkeys(names))
