@@ -100,7 +100,10 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         replace_same=request.replace,
         pull=request.pull,
     )
-    warnings = [problem.document() for problem in warnings_before(call.invoker, given)]
+    warnings = [
+        problem.document()
+        for problem in warnings_before(call.invoker, given, own_only=request.machines == Machines.OWN)
+    ]
     told = notices_of(deployment.pk)
     coming = publications_coming(deployment, given.parsed.required(), call.now)
     return messages.NewDeploymentResponse(

@@ -161,8 +161,8 @@ def deployment_submit(
     return deployment
 
 
-def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
-    """Return the warnings about an ensemble that has not been placed yet."""
+def warnings_before(owner: Identity, given: Given, *, own_only: bool = False) -> tuple[Problem, ...]:
+    """Return the warnings about an ensemble that has not been placed yet. With `own_only` it stays on this site."""
     config = given.parsed.required()
     found = [*given.parsed.doubts, *writer_warnings(config)]
     if len(config.nodes) > 1 and gate.others_asked(owner, config) and not _all_connect():
@@ -171,7 +171,7 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
         found += tight_warnings(
             [node for node in own_nodes() if not rights_on(node, owner).are_default], owner
         )
-        if sites_to_ask(request_for(owner, config, name_of(config)))[0]:
+        if not own_only and sites_to_ask(request_for(owner, config, name_of(config)))[0]:
             found.append(MAY_BE_TIGHT)
     return tuple(found)
 

@@ -53,7 +53,7 @@ def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Pat
             if step.line == "./dms logs client":
                 assert "the key is ***" in done.stdout
             if step.line == "./dms deploy -f demo.yaml --wait":
-                assert "web address of web: " in done.stdout
+                assert "open web in a browser" in done.stdout
 
 
 @pytest.mark.parametrize("words", BROKEN)

@@ -16,6 +16,7 @@ from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import where
 from dmsweb.cli.run.schedule_lines import SCHEDULES, schedules_table
+from dmsweb.pages.wording.rules.terms import in_page_words
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word
 
@@ -38,7 +39,7 @@ def cells_of(item: Item) -> dict[str, str]:
     notes = (
         item.get("queue_place") and f"place {item['queue_place']} in the queue",
         item.get("job_of") and f"a job of {item['job_of']}",
-        item["reason"],
+        in_page_words(item["reason"]),
     )
     return {
         "id": item["id"][:8],

@@ -19,6 +19,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.overview import PORTS, only_ids, print_deployments, state_word
 from dmsweb.cli.deployment.project import exists, meant_with_services, project_here
 from dmsweb.cli.deployment.show import health_of, ports_of, round_of, where
+from dmsweb.pages.wording.rules.terms import in_page_words
 from node.pages.rules.states import word_of
 
 Row = AllocationRow
@@ -95,7 +96,12 @@ def ps(session: Session, words: tuple[str, ...], everything: bool, only_names: b
             ):
                 out.line(word)
             return
-        said = (document["name"], state_word(document), f"of {document['owner_name']}", document["reason"])
+        said = (
+            document["name"],
+            state_word(document),
+            f"of {document['owner_name']}",
+            in_page_words(document["reason"]),
+        )
         out.line(textwrap.fill("  ".join(said), WIDTH, subsequent_indent="  "))
         if rows:
             head = ["service", "version", "state", "machine", "ports", "since", "note"]

@@ -24,6 +24,12 @@ def state_word(deployment: Mapping[str, Any]) -> str:
     return deployment_word(deployment["status"], deployment.get("outcome", ""), queued=waits)
 
 
+def head_of(deployment: Mapping[str, Any]) -> str:
+    """Return the name, the state and the reason of a deployment, with its id below them."""
+    said = f"{deployment['name']}  {state_word(deployment)}  {in_page_words(deployment['reason'])}"
+    return f"{said}\n{deployment['id']}"
+
+
 def sentence(reason: Reason) -> str:
     """Return a reason as one sentence that includes its numbers."""
     text = str(reason.get("message") or reason.get("check", ""))
@@ -124,7 +130,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     document = everything(session, meant(session, deployment), replaced=replaced, standbys=True)
 
     def people(out: Output) -> None:
-        out.line(f"{document['name']}  {state_word(document)}  {document['reason']}\n{document['id']}")
+        out.line(head_of(document))
         if (update := document.get("update")) and update["previous"] != update["version"]:
             course = word_of(update["state"])
             out.line(f"update from version {update['previous']} to {update['version']}: {course}")
@@ -163,7 +169,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             ]
             for item in document["allocations"]
         ]
-        out.table(table(["service", "on", "status", "", "health", "address", "ports"], rows))
+        if rows:
+            out.table(table(["service", "on", "status", "", "health", "address", "ports"], rows))
+        if any(item.get("early_ends") for item in document["allocations"]):
+            out.line(f"{DMS} logs {document['id'][:8]} --previous shows what it wrote before it ended")
         for item in document["allocations"]:
             for note in filter(None, [item.get("awaits"), *item.get("notes", "").splitlines()]):
                 out.line(without_groups(f"{item['name']}{round_of(item)}: {note}", groups))
@@ -214,7 +223,7 @@ def reasons_table(out: Output, reasons: list[Reason]) -> None:
 def next_step(out: Output, reasons: list[Reason]) -> None:
     """Print below the reason of a deployment what to do: a sentence for one failed check, otherwise the table."""
     if len(reasons) == 1 and reasons[0].get("hint"):
-        out.line(f"what to do: {reasons[0]['hint']}")
+        out.line(f"what to do: {in_page_words(reasons[0]['hint'])}")
     else:
         reasons_table(out, reasons)
 

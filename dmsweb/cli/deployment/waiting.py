@@ -13,7 +13,7 @@ from deployments.spec.formats.answers import AllocationRow, DeploymentRow
 from deployments.spec.formats.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import address_lines, next_step, state_word, tell_placement
+from dmsweb.cli.deployment.show import address_lines, head_of, next_step, state_word, tell_placement
 from dmsweb.pages.wording.rules.terms import in_page_words, without_groups
 
 TERMINAL = frozenset({"Completed", "Failed"})
@@ -128,7 +128,7 @@ def tell_end(
     runs = document["status"] == "Running" and not document["only_tasks"]
 
     def people(out: Output) -> None:
-        out.line(f"{document['name']}  {state_word(document)}  {document['reason']}\n{deployment_id}")
+        out.line(head_of(document))
         for line in address_lines(session, _services(session, deployment_id) if runs else ()):
             out.line(line)
         next_step(out, document["reasons"])

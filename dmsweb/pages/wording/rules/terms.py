@@ -51,7 +51,7 @@ _SENTENCES: Final = (
     (r"\braise allocations\.([\w-]+)\.resources\.ram\.size", r"give \1 more memory"),
     (r"\braise allocations\.([\w-]+)\.resources\.disk\.size", r"give \1 more disk"),
     (r"\braise allocations\.([\w-]+)\.max_runtime", r"give \1 a longer max_runtime"),
-    (_BEGIN + r"here\.(?=[A-Za-z0-9])", ""),
+    (_BEGIN + r"(?:here|node\d+)\.(?=[A-Za-z0-9])", ""),
 )
 _TERMS: Final = (
     ("an ensemble node", "a group"),
