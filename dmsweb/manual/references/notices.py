@@ -10,12 +10,20 @@ INTRODUCTION = """\
 
 `python manage.py manual` generates this page. [Notices](notices.md) says how they reach you, and
 [what stays quiet](notices.md#what-stays-quiet)."""
+CERTIFICATES = """\
+The site reads its own certificate, and connects to its https address to read that of the proxy.
+`DMS_CERTIFICATE_ANSWER_S=0` turns the connection off."""
 
 
 def notices_page() -> str:
     """Return the page in Markdown."""
     return page(
-        INTRODUCTION, "## For a person", _table(operators=False), "## For an operator", _table(operators=True)
+        INTRODUCTION,
+        "## For a person",
+        _table(operators=False),
+        "## For an operator",
+        _table(operators=True),
+        CERTIFICATES,
     )
 
 
