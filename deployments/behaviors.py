@@ -102,7 +102,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     )
     warnings = [
         problem.document()
-        for problem in warnings_before(call.invoker, given, own_only=request.machines == Machines.OWN)
+        for problem in warnings_before(call.invoker, given, own_only=machines == Machines.OWN)
     ]
     told = notices_of(deployment.pk)
     coming = publications_coming(deployment, given.parsed.required(), call.now)
