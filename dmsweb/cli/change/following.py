@@ -19,7 +19,7 @@ from dmsweb.cli.change.differences import plan_lines
 from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import next_step
+from dmsweb.cli.deployment.show import address_lines, next_step
 from dmsweb.cli.deployment.waiting import Steps, last_lines, rest, tell_end
 
 UPDATE = "/dms/node/deployment/update"
@@ -145,6 +145,9 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
 
     def people(out: Output) -> None:
         out.line(f"{document['name']}  {_words(update, short)}\n{key}")
+        if state == UpdateState.DONE:
+            for line in address_lines(session, session.pages("/allocations/", deployment=key)):
+                out.line(line)
         next_step(out, update["reasons"])
 
     session.show(

@@ -172,7 +172,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         if rows:
             out.table(table(["service", "on", "status", "", "health", "address", "ports"], rows))
         if any(item.get("early_ends") for item in document["allocations"]):
-            out.line(f"{DMS} logs {document['id'][:8]} --previous shows what it wrote before it ended")
+            out.line(f"what to do: {DMS} logs {document['id'][:8]} --previous shows its last log")
         for item in document["allocations"]:
             for note in filter(None, [item.get("awaits"), *item.get("notes", "").splitlines()]):
                 out.line(without_groups(f"{item['name']}{round_of(item)}: {note}", groups))
