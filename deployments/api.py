@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypedDict
 
 from django.db.models import Q, QuerySet
 from django.utils.functional import cached_property
@@ -42,11 +42,32 @@ from deployments.selectors import (
 )
 from deployments.services.succession import succession_of
 from deployments.services.unconfirmed_ends import unreached
+from deployments.spec.formats.answers import Doubt, GivenPort, PublicPort, Reason
+from deployments.spec.formats.manifest import Manifest
+from node.capability.rules.money import TotalDocument
 from node.machine.api import AllocationId
+from node.machine.rules.gpus import GpuDocument
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import Exported, listed, page_of
+from node.pages.shapes import shaped
 from node.pages.verbs import Members, Verb, Verbs
 from node.peers.selectors.names import SiteNames
+
+
+class Needed(TypedDict, total=False):
+    """The resources that a deployment needs; empty when it has ended."""
+
+    cpu_cores: float
+    ram_bytes: int
+    disk_bytes: int
+    gpus: list[GpuDocument]
+
+
+class Machine(TypedDict):
+    """A node, and the name of its site, which is empty for this one."""
+
+    node: str
+    site_name: str
 
 
 class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
@@ -74,12 +95,14 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     )
     ports = serializers.SerializerMethodField(help_text="The public ports of its running allocations.")
 
-    def get_machines(self, row: Deployment) -> list[dict[str, str]]:
+    @shaped
+    def get_machines(self, row: Deployment) -> list[Machine]:
         """Return the machines on which it runs, or has run last."""
         places = sorted({(one.node__site, one.node__name) for one in self._placed.get(row.pk, ())})
         return [{"node": node, "site_name": self._names.name(site)} for site, node in places]
 
-    def get_ports(self, row: Deployment) -> list[dict[str, Any]]:
+    @shaped
+    def get_ports(self, row: Deployment) -> list[GivenPort]:
         """Return the ports that lead to it now."""
         running = (one for one in self._placed.get(row.pk, ()) if one.status == Allocation.Status.RUNNING)
         return [port for one in running for port in one.ports]
@@ -96,7 +119,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             found.setdefault(one.deployment_id, []).append(one)
         return found
 
-    def get_public(self, row: Deployment) -> list[dict[str, Any]]:
+    @shaped
+    def get_public(self, row: Deployment) -> list[PublicPort]:
         """Return its publications."""
         return [one.document() for one in self._publications.get(row.pk, ())]
 
@@ -105,10 +129,11 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         """The publications of all rows of the page, or of the one row."""
         return publications(row.pk for row in getattr(self.parent, "instance", None) or [self.instance])
 
-    def get_needed(self, row: Deployment) -> dict[str, Any]:
+    @shaped
+    def get_needed(self, row: Deployment) -> Needed:
         """Return what it needs: `cpu_cores`, `ram_bytes`, `disk_bytes`, `gpus`; empty when it has ended."""
         needed = needed_by(row)
-        return needed.view() if needed else {}
+        return {**needed.view()} if needed else {}
 
     def get_queue_place(self, row: Deployment) -> int | None:
         """Return the place in the queue; null if the deployment does not wait."""
@@ -145,6 +170,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             self._places[row.pk] = None
             self._places |= standing(getattr(self.parent, "instance", None) or [row])
         return self._places[row.pk]
+
+    shapes: ClassVar = {"metadata": dict[str, str], "reasons": list[Reason]}
 
     class Meta:
         model = Deployment
@@ -218,7 +245,8 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         succession = succession_of(row, identity_of(self.context["request"]))
         return asdict(succession) if succession else None
 
-    def get_warnings(self, row: Deployment) -> list[dict[str, Any]]:
+    @shaped
+    def get_warnings(self, row: Deployment) -> list[Doubt]:
         """Return the warnings about its placement."""
         return [problem.document() for problem in warnings_of(row)]
 
@@ -226,11 +254,13 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         """Return the names of the sites and nodes that could not be told yet to stop."""
         return unreached(row)
 
-    def get_price(self, row: Deployment) -> dict[str, Any]:
+    @shaped
+    def get_price(self, row: Deployment) -> TotalDocument:
         """Return what it costs for an hour."""
         return total_of(row).document()
 
-    def get_manifest(self, row: Deployment) -> dict[str, Any]:
+    @shaped
+    def get_manifest(self, row: Deployment) -> Manifest:
         """Return the manifest: each allocation with its node, address and ports."""
         return manifest_of(row)
 

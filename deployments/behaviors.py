@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any
 
 from django.db import transaction
 from django.db.models import TextField, Value
@@ -22,6 +21,7 @@ from deployments.access.sharing.teams import demand_owner, own_team, team_set
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start, grace_give
 from deployments.given import read_given
+from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.allocation.selectors import current, silent_places
 from deployments.lifecycle.version.hours import rest_end
 from deployments.lifecycle.version.selectors import ensemble_in
@@ -44,6 +44,7 @@ from deployments.services.succession import successors_of
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from deployments.spec.ensemble.graph import tasks_between
+from deployments.spec.formats.answers import PublicPort
 from deployments.submit import deployment_submit, warnings_before
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -182,12 +183,12 @@ def deployment_status(
     )
 
 
-def _usage(call: Call, allocations: list[Allocation]) -> dict[str, dict[str, Any]]:
+def _usage(call: Call, allocations: list[Allocation]) -> dict[str, AllocationUsage]:
     figures = current(allocations, call.now)
     return {str(row): figures[row.pk] for row in allocations}
 
 
-def _public(deployment_id: str) -> list[dict[str, Any]] | None:
+def _public(deployment_id: str) -> list[PublicPort] | None:
     return [one.document() for one in publications_of(deployment_id)] or None
 
 

@@ -6,7 +6,6 @@ It is not stored, so it always matches the rows, whether a worker of this site o
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Any
 from uuid import UUID
 
 from deployments.access.subnet.manifest import Addressed, subnet_of
@@ -22,7 +21,8 @@ from deployments.spec.ensemble.manifest import (
     node_manifest,
 )
 from deployments.spec.ensemble.standby import standby_name
-from node.actors.rules.handle import Handle
+from deployments.spec.formats.manifest import AllocationManifest, Manifest, NodeManifest
+from node.actors.rules.handle import Handle, HandleDocument
 from node.models import Node
 
 COLUMNS = (
@@ -31,7 +31,7 @@ COLUMNS = (
 )  # fmt: skip
 
 
-def manifest_of(deployment: Deployment) -> dict[str, Any]:
+def manifest_of(deployment: Deployment) -> Manifest:
     """Return the manifest: each allocation with its node, address and ports; empty before the placement."""
     rows = list(deployment.instances.filter(SERVING_OR_SPARE).values_list(*COLUMNS, named=True))
     if not rows:
@@ -42,8 +42,8 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
         listed[number] = standby_name(node, len(listed) + 1)
     hosts = own_hosts(row.node_id for row in rows)
     providers = _nodes({deployment.orchestrator_id, *(row.node_id for row in rows)})
-    allocations: dict[str, Any] = {}
-    nodes: dict[str, Any] = {}
+    allocations: dict[str, AllocationManifest] = {}
+    nodes: dict[str, NodeManifest] = {}
     addressed = []
     for row in rows:
         node = standbys[row.ensemble_node][row.round] if row.spare else row.ensemble_node
@@ -96,17 +96,17 @@ def _nodes(keys: set[UUID]) -> dict[UUID, Node]:
 
 
 @lru_cache(maxsize=4096)
-def _handle(did: str) -> dict[str, Any]:
+def _handle(did: str) -> HandleDocument:
     """Return the document of the handle of a DID. It is cached: do not change it."""
     return Handle.of_did(did).document()
 
 
-def _orchestrator(deployment: Deployment, did: str) -> dict[str, Any]:
+def _orchestrator(deployment: Deployment, did: str) -> HandleDocument:
     """Return the handle of who orchestrates the ensemble, with the ensemble's own inbox there."""
     return _inbox(deployment.site or did, deployment.pk)
 
 
-def _inbox(did: str, inbox: str) -> dict[str, Any]:
+def _inbox(did: str, inbox: str) -> HandleDocument:
     """Return the handle of an allocation or an ensemble: that of its node, with an inbox of its own."""
     handle = _handle(did)
     return handle | {"addr": handle["addr"] | {"inbox": inbox}}

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 
 from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import point
 from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
+from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
+from deployments.selectors import AllocationView
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
+from deployments.spec.formats.answers import Doubt, NamedVolume, PublicPort, Reason
+from deployments.spec.formats.manifest import Manifest
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 
 PUBLIC_SAYS = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
@@ -92,7 +97,7 @@ class NewDeploymentResponse(Message):
     status: str = Field(alias="Status")
     ensemble_id: str | None = Field(None, alias="EnsembleID")
     error: str | None = Field(None, alias="Error")
-    warnings: list[dict[str, Any]] = Field(
+    warnings: list[Shaped[Doubt]] = Field(
         default_factory=list,
         alias="Warnings",
         description="Members without effect and other doubtful parts: path, line, column, message, hint.",
@@ -102,12 +107,12 @@ class NewDeploymentResponse(Message):
         alias="Replaced",
         description="The ids of the deployments that end once this one is prepared.",
     )
-    volumes: list[dict[str, Any]] = Field(
+    volumes: list[Shaped[NamedVolume]] = Field(
         default_factory=list,
         alias="Volumes",
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one).",
     )
-    public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
+    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
 
 
 class DeploymentListRequest(Message):
@@ -211,15 +216,15 @@ class DeploymentStatusResponse(Message):
     unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_SAYS)
     error: str = Field("", alias="Error")
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
-    public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
-    usage: dict[str, dict[str, Any]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
+    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
+    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
     plan: NextStep | None = Field(None, alias="Plan", description="Only with IncludePlan.")
 
 
 class DeploymentManifestResponse(Message):
     """The manifest: which allocation runs where, at which address, with which ports."""
 
-    manifest: dict[str, Any] = Field(alias="Manifest")
+    manifest: Shaped[Manifest] = Field(alias="Manifest")
     error: str = Field("", alias="Error")
 
 
@@ -297,6 +302,16 @@ class DeploymentInfoRequest(DeploymentStatusRequest):
     allocation_names: list[str] = Field(default_factory=list, alias="AllocationNames")
 
 
+class TimelineEntry(TypedDict):
+    """One line of a deployment's timeline. The members of `data` depend on its `kind`."""
+
+    at: str
+    actor: str
+    kind: str
+    text: str
+    data: dict[str, object]
+
+
 class DeploymentInfoResponse(Message):
     """Status, manifest, allocations and timeline in one answer."""
 
@@ -306,12 +321,12 @@ class DeploymentInfoResponse(Message):
     outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_SAYS)
     unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_SAYS)
     reason: str = Field("", alias="Reason")
-    reasons: list[dict[str, Any]] = Field(default_factory=list, alias="Reasons")
-    manifest: dict[str, Any] = Field(alias="Manifest")
-    allocations: list[dict[str, Any]] = Field(alias="Allocations")
-    events: list[dict[str, Any]] = Field(alias="Events")
+    reasons: list[Shaped[Reason]] = Field(default_factory=list, alias="Reasons")
+    manifest: Shaped[Manifest] = Field(alias="Manifest")
+    allocations: list[Shaped[AllocationView]] = Field(alias="Allocations")
+    events: list[Shaped[TimelineEntry]] = Field(alias="Events")
     logs: dict[str, dict[str, str]] | None = Field(None, alias="Logs")
-    usage: dict[str, dict[str, Any]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
+    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     error: str = Field("", alias="Error")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import NotRequired, TypedDict, TypeVar
 
 from django.db.models import Exists, Q, QuerySet
 
@@ -39,6 +39,7 @@ from deployments.rules.sharing import Level
 from deployments.spec.ensemble.copies import writer_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.standby import data_warnings
+from deployments.spec.formats.answers import GivenPort
 from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 
@@ -346,7 +347,46 @@ def with_version(rows: QuerySet[Row]) -> QuerySet[Row]:
     return rows.select_related("version").defer("version__source", "version__ensemble")
 
 
-def allocation_view(allocation: Allocation) -> dict[str, Any]:
+class AllocationView(TypedDict):
+    """An instance of an allocation as behaviors show it. The info of a deployment adds its `service`."""
+
+    id: str
+    name: str
+    instance: str
+    current: bool
+    replaces: str | None
+    version: int
+    desired: str
+    awaits: str
+    deployment_id: str
+    node: str | None
+    type: str
+    executor: str
+    status: str
+    reason: str
+    detail: str
+    progress: str
+    exit_code: int | None
+    health: str
+    health_detail: str
+    health_failures: int
+    health_checked_at: str | None
+    attempt: int
+    up_at: str | None
+    early_ends: int
+    restart_why: str
+    restart_at: str | None
+    execution_id: str
+    dns_name: str
+    priv_addr: str
+    ports: list[GivenPort]
+    exposed: list[int]
+    started_at: str | None
+    ended_at: str | None
+    service: NotRequired[str]
+
+
+def allocation_view(allocation: Allocation) -> AllocationView:
     """Return an allocation as behaviors show it. Read a list of them `with_version`."""
     return {
         "id": allocation.public_id,
@@ -358,7 +398,7 @@ def allocation_view(allocation: Allocation) -> dict[str, Any]:
         "desired": allocation.desired,
         "awaits": allocation.awaits,
         "deployment_id": allocation.deployment_id,
-        "node": allocation.node_id and str(allocation.node_id),
+        "node": str(allocation.node_id) if allocation.node_id else None,
         "type": allocation.type,
         "executor": allocation.executor,
         "status": allocation.status,
@@ -369,19 +409,21 @@ def allocation_view(allocation: Allocation) -> dict[str, Any]:
         "health": allocation.health,
         "health_detail": allocation.health_detail,
         "health_failures": allocation.health_failures,
-        "health_checked_at": allocation.health_checked_at and allocation.health_checked_at.isoformat(),
+        "health_checked_at": allocation.health_checked_at.isoformat()
+        if allocation.health_checked_at
+        else None,
         "attempt": allocation.attempt,
-        "up_at": allocation.up_at and allocation.up_at.isoformat(),
+        "up_at": allocation.up_at.isoformat() if allocation.up_at else None,
         "early_ends": allocation.early_ends,
         "restart_why": allocation.restart_why,
-        "restart_at": allocation.restart_at and allocation.restart_at.isoformat(),
+        "restart_at": allocation.restart_at.isoformat() if allocation.restart_at else None,
         "execution_id": allocation.execution_id,
         "dns_name": allocation.dns_name,
         "priv_addr": allocation.priv_addr,
         "ports": allocation.ports,
         "exposed": [int(port) for port in allocation.exposed.split()],
-        "started_at": allocation.started_at and allocation.started_at.isoformat(),
-        "ended_at": allocation.ended_at and allocation.ended_at.isoformat(),
+        "started_at": allocation.started_at.isoformat() if allocation.started_at else None,
+        "ended_at": allocation.ended_at.isoformat() if allocation.ended_at else None,
     }
 
 

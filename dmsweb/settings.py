@@ -353,7 +353,12 @@ SPECTACULAR_SETTINGS = {
     "SWAGGER_UI_FAVICON_HREF": "SIDECAR",
     "SWAGGER_UI_SETTINGS": {"deepLinking": True, "docExpansion": "none", "defaultModelsExpandDepth": -1},
     "REDOC_DIST": "SIDECAR",
-    "POSTPROCESSING_HOOKS": ["dmsweb.api.schema.add_behaviors", "dmsweb.api.misnamed.keep_misnamed"],
+    "POSTPROCESSING_HOOKS": [
+        "dmsweb.api.schema.add_behaviors",
+        "dmsweb.api.answers.shapes.add_results",
+        "dmsweb.api.answers.shapes.add_shapes",
+        "dmsweb.api.misnamed.keep_misnamed",
+    ],
     "SCHEMA_PATH_PREFIX": "/api/v1",
 }
 KNOX_TOKEN_MODEL = "accounts.ApiToken"  # noqa: S105 - a model, no password

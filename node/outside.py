@@ -5,18 +5,26 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Protocol, TypedDict, runtime_checkable
 
 from node.backup.rules.location import Location
 from node.capability.rules.benchmark import Figure
-from node.machine.rules.hardware import UsageDocument
+from node.machine.rules.hardware import HardwareDocument, UsageDocument
 from node.peers.rules.multiaddr import way_of
+
+
+class Interface(TypedDict):
+    """A network interface that is up."""
+
+    name: str
+    ip: list[str]
+    mac_address: str
 
 
 class Probe(Protocol):
     """Measures the machine on which this process runs."""
 
-    def hardware(self) -> dict[str, Any]:
+    def hardware(self) -> HardwareDocument:
         """Return the hardware facts, in the form of `node.machine.rules.hardware.HardwareFacts.document()`."""
 
     def usage(self) -> UsageDocument:
@@ -25,7 +33,7 @@ class Probe(Protocol):
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
         """Measure the machine within the time; return figures by name (`node.capability.rules.benchmark.NAMES`)."""
 
-    def interfaces(self) -> list[dict[str, object]]:
+    def interfaces(self) -> list[Interface]:
         """Return the machine's network interfaces that are up: name, ip (a list), mac_address."""
 
     def port_busy(self, port: int) -> bool:

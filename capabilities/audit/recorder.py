@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar, TypedDict, TypeVar
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db import models
@@ -33,6 +33,19 @@ SIDES = ("before", "after")
 _at_work: ContextVar[Recorder | None] = ContextVar("recorder", default=None)
 # The noted fields of each recorded model.
 _fields: dict[type[models.Model], tuple[str, ...]] = {}
+
+
+class ChangedRow(TypedDict, total=False):
+    """A row that an invocation has changed. A last entry with only `left_out` counts those that had no room."""
+
+    object: str
+    key: str
+    kind: str
+    called: str
+    named: dict[str, dict[str, str]]
+    before: dict[str, object] | None
+    after: dict[str, object] | None
+    left_out: int
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from django.db.models import QuerySet
 
@@ -11,6 +11,13 @@ from capabilities.people.models import JoinRequest, Membership, Organisation
 from capabilities.people.services import MANAGERS, organisation_get, require_level
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import is_root
+
+
+class OpenOrganisation(TypedDict):
+    """An organisation that a person may ask to join, and whether they have."""
+
+    Name: str
+    Asked: bool
 
 
 def organisation_open(identity: Identity, name: str, *, opens: bool) -> None:
@@ -42,7 +49,7 @@ def join_ask(identity: Identity, name: str, *, withdraw: bool = False) -> None:
     JoinRequest.objects.get_or_create(organisation=organisation, identity=identity)
 
 
-def open_to(identity: Identity) -> list[dict[str, Any]]:
+def open_to(identity: Identity) -> list[OpenOrganisation]:
     """Return the open organisations that the identity has not joined, and whether it has asked to."""
     if identity.user_id is None:
         return []

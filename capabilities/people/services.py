@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from typing import TypedDict
 
 from django.db import transaction
 from django.db.models import Q
@@ -17,6 +17,38 @@ from capabilities.token.rules.chains import covered
 
 NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")
 MANAGERS = (Membership.Level.OWNER, Membership.Level.ADMIN)
+
+
+class TeamMember(TypedDict):
+    """A member of a team."""
+
+    Name: str
+    Role: str
+
+
+class TeamEntry(TypedDict):
+    """A team, named ORGANISATION/TEAM."""
+
+    Name: str
+    Members: list[TeamMember]
+
+
+class OrganisationMember(TypedDict):
+    """A member of an organisation."""
+
+    Name: str
+    Level: str
+
+
+class OrganisationEntry(TypedDict):
+    """An organisation with the reader's `Level` in it. Its managers see who `Asks` to join."""
+
+    Name: str
+    Level: str
+    Open: bool
+    Asks: list[str]
+    Members: list[OrganisationMember]
+    Teams: list[TeamEntry]
 
 
 def team_ids(identity: Identity) -> tuple[int, ...]:
@@ -199,7 +231,7 @@ def team_member(identity: Identity, name: str, who: Identity, role: Role | None)
     TeamMembership.objects.update_or_create(team=team, identity=who, defaults={"role": role})
 
 
-def organisations_visible_to(identity: Identity) -> list[dict[str, Any]]:
+def organisations_visible_to(identity: Identity) -> list[OrganisationEntry]:
     """Return the identity's organisations (for a root, all) with their members and teams."""
     rows = Organisation.objects.prefetch_related(
         "memberships__identity",

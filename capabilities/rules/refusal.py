@@ -7,9 +7,36 @@ reply (actors), a sentence (pages) or an exit code (command line).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 DETAIL_MAX: Final = 1_000
+
+
+class ReasonDocument(TypedDict, total=False):
+    """A failed check in a problem document. One about a file has its `line` and `column`."""
+
+    check: str
+    message: str
+    path: str
+    needed: str
+    available: str
+    hint: str
+    subject: str
+    peer: str
+    file: str
+    line: int
+    column: int
+
+
+class ProblemDocument(TypedDict, total=False):
+    """A refusal as JSON, after RFC 9457. Some refusals have further members."""
+
+    type: str
+    title: str
+    status: int
+    detail: str
+    hint: str
+    errors: list[ReasonDocument]
 
 
 @dataclass(frozen=True, slots=True)

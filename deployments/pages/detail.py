@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
 
 from django.db.models import F, Q, QuerySet
 from django.db.models.fields.json import KT
@@ -38,6 +37,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import warnings_of
 from deployments.spec.ensemble.problems import Problem
+from deployments.spec.formats.manifest import Manifest
 from deployments.storage.volume.unnamed import going_with
 from node.capability.rules.money import Total
 from node.machine.services.kept import kept_size
@@ -201,7 +201,7 @@ class DeploymentPage:
         return graph_of(self.deployment, self.allocations, self.parts, self.bids, self._names)
 
     @cached_property
-    def manifest(self) -> dict[str, Any]:
+    def manifest(self) -> Manifest:
         """Its manifest; empty until everything is placed."""
         return manifest_of(self.deployment)
 

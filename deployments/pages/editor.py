@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from capabilities.rules.numbers import NUMBERS
@@ -35,7 +36,7 @@ def converted(source: str, project: str = "") -> str:
     return done.text
 
 
-def problems_of(source: str, refusal: Refusal) -> list[dict[str, str | int]]:
+def problems_of(source: str, refusal: Refusal) -> Sequence[Mapping[str, object]]:
     """Return the errors of the text, with their lines, or the refusal's reasons if the text has no errors."""
     errors = (translated(source) or parse(source)).errors
     found = [error.document() for error in errors]

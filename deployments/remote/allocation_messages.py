@@ -16,8 +16,10 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import PREVIOUS, LogQuery
+from deployments.lifecycle.allocation.rules.usage import SampleDocument
 from deployments.rules.browsing import Act, Pausing
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 
 
 class OfAllocation(Message):
@@ -101,7 +103,7 @@ class Usage(Message):
     """The newest resource sample of each running allocation, and the provider's time."""
 
     now: str = Field(alias="Now", description="The provider's time; RFC 3339.")
-    samples: list[dict[str, Any]] = Field(alias="Samples", max_length=10_000)
+    samples: list[Shaped[SampleDocument]] = Field(alias="Samples", max_length=10_000)
 
 
 class Done(Message):

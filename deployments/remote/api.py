@@ -10,6 +10,7 @@ from drf_spectacular.utils import extend_schema_serializer
 from rest_framework import serializers, viewsets
 
 from capabilities.caller import identity_of
+from capabilities.rules.refusal import ProblemDocument
 from deployments.models import Allocation, Job, Part
 from deployments.remote.selectors import nodes_of
 from deployments.selectors import visible_to
@@ -53,6 +54,8 @@ class PartSerializer(serializers.ModelSerializer[Part]):
     @cached_property
     def _names(self) -> SiteNames:
         return SiteNames()
+
+    shapes: ClassVar = {"problem": ProblemDocument}
 
     class Meta:
         model = Part

@@ -11,11 +11,13 @@ from typing import Annotated, Any, TypeVar
 from pydantic import AwareDatetime, Field, ValidationError, field_validator
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.rules.wire import MEMBERS_MAX
+from deployments.access.subnet.rules.wire import MEMBERS_MAX, Report
+from deployments.placement.bids.rules.documents import AnswerDocument
 from deployments.placement.bids.rules.request import PREDECESSORS_MAX
-from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceReport
+from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, InstanceReport
 from deployments.rules.states import Desired
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Described, Shaped
 from node.volume.people import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
@@ -106,7 +108,7 @@ class BidsMessage(Message):
 
     ensemble_id: str = Field(alias="EnsembleID", pattern=ID_PATTERN)
     nonce: int = Field(alias="Nonce", ge=0, lt=2**63)
-    bids: list[dict[str, Any]] = Field(alias="Bids", max_length=16_000)
+    bids: list[Shaped[AnswerDocument]] = Field(alias="Bids", max_length=16_000)
 
 
 class Taken(Message):
@@ -305,10 +307,10 @@ class JobState(Message):
         lt=2**62,
         description="The generation of the wanted part; none if the job was committed whole.",
     )
-    allocations: list[dict[str, object]] = Field(
+    allocations: list[Shaped[InstanceDocument]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX
     )
-    network: list[dict[str, Any]] | None = Field(
+    network: list[Annotated[dict[str, Any], Described(Report)]] | None = Field(
         None,
         alias="Network",
         max_length=MEMBERS_MAX,

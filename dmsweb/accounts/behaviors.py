@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from pydantic import Field
 
 from capabilities.models import Identity, Organisation, Role
 from capabilities.people import joining
 from capabilities.people import services as teams
+from capabilities.people.joining import OpenOrganisation
+from capabilities.people.services import OrganisationEntry
 from dmsweb.accounts import messages, roles, services
 from dmsweb.accounts.live import identity_changed
 from dmsweb.accounts.models import User
@@ -17,6 +17,7 @@ from dmsweb.accounts.services import user_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.phrases import Either
+from node.actors.rules.shapes import Shaped
 from node.cap.ways import ways_left
 
 
@@ -149,8 +150,8 @@ def user_enable(call: Call, request: messages.UserNameRequest) -> messages.Accou
 class TeamListResponse(Message):
     """The organisations of the caller, with their members and teams. Roots see all organisations."""
 
-    organisations: list[dict[str, Any]] = Field(alias="Organisations")
-    open: list[dict[str, Any]] = Field(
+    organisations: list[Shaped[OrganisationEntry]] = Field(alias="Organisations")
+    open: list[Shaped[OpenOrganisation]] = Field(
         default_factory=list, alias="Open", description="Other organisations that the caller may ask to join."
     )
 

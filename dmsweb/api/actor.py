@@ -5,6 +5,8 @@ Callers need no account: the signature and the tokens of an envelope decide what
 
 from __future__ import annotations
 
+from typing import TypedDict
+
 from django.http import HttpResponse
 from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import extend_schema
@@ -20,10 +22,50 @@ from node.actors.actor import local_actor
 from node.actors.invocation import receive
 from node.actors.patience import Patience
 from node.actors.rules.envelope import Envelope
+from node.actors.rules.handle import HandleDocument
+from node.actors.rules.shapes import schema_of
 from node.peers.services.broadcasts import gathered
 
 PATIENCE = Patience(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
 ENVELOPE = {"application/json": OpenApiTypes.OBJECT}
+
+
+class EnvelopeOptions(TypedDict, total=False):
+    """When a message expires, the behavior to reply to, and the topic of a broadcast."""
+
+    exp: int
+    cont: str
+    topic: str
+
+
+# An envelope as JSON, with `msg`, `cap` and `sig` in base64. It is empty if the behavior does not reply.
+Reply = TypedDict(
+    "Reply",
+    {
+        "to": HandleDocument,
+        "be": str,
+        "from": HandleDocument,
+        "nonce": int,
+        "opt": EnvelopeOptions,
+        "msg": str | None,
+        "cap": str,
+        "sig": str,
+        "traceparent": str,
+    },
+    total=False,
+)
+
+
+class Sent(TypedDict):
+    """The confirmation that an envelope is delivered."""
+
+    message: str
+
+
+class Expired(TypedDict):
+    """The answer to a message that has expired before its reply."""
+
+    error: str
 
 
 class ActorView(APIView):
@@ -36,7 +78,7 @@ class ActorView(APIView):
 class HandleView(ActorView):
     """The address of this node's actor."""
 
-    @extend_schema(operation_id="actor_handle", responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="actor_handle", responses={200: schema_of(HandleDocument)})
     def get(self, request: Request) -> Response:
         """Return the root actor's handle."""
         return Response(local_actor().handle.document())
@@ -45,7 +87,7 @@ class HandleView(ActorView):
 class SendView(ActorView):
     """Send one envelope to this node."""
 
-    @extend_schema(operation_id="actor_send", request=ENVELOPE, responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="actor_send", request=ENVELOPE, responses={200: schema_of(Sent)})
     def post(self, request: Request) -> HttpResponse:
         """Deliver the envelope. The answer only confirms the delivery."""
         return taken(request, "send")
@@ -57,7 +99,7 @@ class InvokeView(ActorView):
     @extend_schema(
         operation_id="actor_invoke",
         request=ENVELOPE,
-        responses=dict.fromkeys((200, 408), OpenApiTypes.OBJECT),
+        responses={200: schema_of(Reply), 408: schema_of(Expired)},
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the signed reply envelope, which may contain a refusal.
@@ -73,7 +115,7 @@ class BroadcastView(ActorView):
     @extend_schema(
         operation_id="actor_broadcast",
         request=ENVELOPE,
-        responses={200: {"type": "array", "items": {"type": "object"}}},
+        responses={200: schema_of(list[Reply])},
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the reply envelopes of this node and of the sites that answer before the message expires."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NotRequired, TypedDict
 
-from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import extend_schema
 from pydantic import BaseModel
+from pydantic.json_schema import JsonSchemaValue
 from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
@@ -21,8 +21,25 @@ from dmsweb.api.problems import nothing_at
 from node.actors.dispatch import find
 from node.actors.invocation import may
 from node.actors.registry import REGISTRY, Behavior
+from node.actors.rules import shapes
 from node.pages.offers import Offer, link
 from node.pages.verbs import body_of, invoked
+
+
+class CatalogueEntry(TypedDict):
+    """A behavior with the JSON schemas of its messages, and whether the caller holds its capability."""
+
+    path: str
+    request: JsonSchemaValue
+    response: JsonSchemaValue
+    doc: str
+    allowed: NotRequired[bool]
+
+
+class Catalogue(TypedDict):
+    """All behaviors."""
+
+    behaviors: list[CatalogueEntry]
 
 
 class BehaviorView(APIView):
@@ -80,7 +97,7 @@ class CatalogueView(APIView):
     capability: ClassVar = ""
     name = "Behaviors"
 
-    @extend_schema(operation_id="behaviors_list", responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="behaviors_list", responses={200: shapes.schema_of(Catalogue)})
     def get(self, request: Request) -> Response:
         """List every behavior; `allowed` says whether the caller holds its capability."""
         identity = identity_of(request)
@@ -89,7 +106,7 @@ class CatalogueView(APIView):
         )
 
 
-def entry_of(entry: Behavior) -> dict[str, Any]:
+def entry_of(entry: Behavior) -> CatalogueEntry:
     """Return the entry of a behavior in the list."""
     return {
         "path": entry.path,

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, TypedDict
 
 from django.db.models import QuerySet
 from django_filters import CharFilter, FilterSet
-from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import extend_schema
 from rest_framework import mixins, serializers, viewsets
 from rest_framework.request import Request
 from rest_framework.response import Response
 from rest_framework.views import APIView
 
+from capabilities.audit.recorder import ChangedRow
 from capabilities.audit.selectors import COLUMNS, below, names_of, touching
 from capabilities.caller import identity_of
 from capabilities.models import AuditEntry, Token
@@ -23,9 +23,20 @@ from dmsweb.accounts.roles import role_of
 from dmsweb.accounts.token.behaviors import TokenNewRequest
 from dmsweb.accounts.token.services import tokens_live
 from dmsweb.api.lists import TimeFilter
+from node.actors.rules.shapes import schema_of
 from node.pages.verbs import Members, Verb, Verbs, body_of, invoked
 
 NEW = "/dms/token/new"
+
+
+class Caller(TypedDict):
+    """The caller, with the paths of the capabilities that they hold."""
+
+    name: str
+    did: str
+    role: str
+    root: bool
+    capabilities: list[str]
 
 
 class MeView(APIView):
@@ -33,25 +44,26 @@ class MeView(APIView):
 
     capability: ClassVar = ""
 
-    @extend_schema(operation_id="me", responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="me", responses={200: schema_of(Caller)})
     def get(self, request: Request) -> Response:
         """Return the caller's name, DID, role and capabilities."""
         identity = identity_of(request)
         root = is_root(identity)
         held = {path for token in tokens_of(identity.did) for path in token.capabilities}
-        return Response(
-            {
-                "name": request.user.get_username(),
-                "did": identity.did,
-                "role": role_of(identity),
-                "root": root,
-                "capabilities": ["/"] if root else sorted(held),
-            }
-        )
+        caller: Caller = {
+            "name": request.user.get_username(),
+            "did": identity.did,
+            "role": role_of(identity),
+            "root": root,
+            "capabilities": ["/"] if root else sorted(held),
+        }
+        return Response(caller)
 
 
 class ApiTokenSerializer(serializers.ModelSerializer[ApiToken]):
     """An API token without its text, which only the answer to its creation shows."""
+
+    shapes: ClassVar = {"capabilities": list[str]}
 
     class Meta:
         model = ApiToken
@@ -102,6 +114,8 @@ class GrantSerializer(serializers.ModelSerializer[Token]):
 
     owner = serializers.CharField(source="owner.name", read_only=True)
 
+    shapes: ClassVar = {"capabilities": list[str], "topics": list[str]}
+
     class Meta:
         model = Token
         fields = (
@@ -140,6 +154,8 @@ class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
 
     actor_name = serializers.SerializerMethodField()
     _names: dict[str, str] | None = None
+
+    shapes: ClassVar = {"token_chain": list[str], "changes": list[ChangedRow]}
 
     class Meta:
         model = AuditEntry

@@ -8,9 +8,12 @@ from typing import Any
 from drf_spectacular.openapi import AutoSchema
 from pydantic.json_schema import models_json_schema
 
+from capabilities.rules.refusal import ReasonDocument
+from dmsweb.api.answers.shapes import RESULT_OF, SCHEMAS
 from dmsweb.api.problems import CONTENT_TYPE
 from dmsweb.api.topics import TOPICS, topic_of
 from node.actors.registry import REGISTRY, Behavior
+from node.actors.rules.shapes import WithShapes, schema_of
 from node.pages.verbs import USUAL, Verb, Verbs
 
 PREFIX, JSON = "/api/v1", "application/json"
@@ -24,7 +27,7 @@ PROBLEM: dict[str, Any] = {
         "status": {"type": "integer"},
         "detail": {"type": "string"},
         "hint": {"type": "string"},
-        "errors": {"type": "array", "items": {"type": "object"}},
+        "errors": {"type": "array", "items": schema_of(ReasonDocument)},
     },
 }
 
@@ -39,8 +42,8 @@ REFUSED = {
     "description": "Refused or failed. The document has the reason and what would be accepted.",
     "content": {CONTENT_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}},
 }
-REFERENCE = "#/components/schemas/{model}"
-RESULT = {"type": "object", "description": "The response of the behavior, with names in snake_case."}
+REFERENCE = f"{SCHEMAS}{{model}}"
+RESULT = {"description": "The response of the behavior, with names in snake_case."}
 LOCATION = {"Location": {"description": "The address of the row.", "schema": {"type": "string"}}}
 PLURALS = {"audit": "audit entries", "outgoing": "outgoing messages", "tokens": "your API tokens"}
 
@@ -113,9 +116,8 @@ class Operations(AutoSchema):
         action, self.view.action = self._action, "retrieve"
         row = self.resolve_serializer(self.view.get_serializer(), "response").ref
         self.view.action = action
-        schema = {
-            "allOf": [row, {"type": "object", "required": ["result"], "properties": {"result": RESULT}}]
-        }
+        result = {"result": RESULT | {RESULT_OF: verb.paths}}
+        schema = {"allOf": [row, {"type": "object", "required": ["result"], "properties": result}]}
         done = {"content": {JSON: {"schema": schema}}}
         place = {"headers": LOCATION} if action == "create" else {}
         operation["responses"] = {
@@ -140,6 +142,7 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         ordered,  # type: ignore[arg-type]
         by_alias=True,
         ref_template=REFERENCE,
+        schema_generator=WithShapes,
     )
     schemas = result.setdefault("components", {}).setdefault("schemas", {})
     schemas.update(definitions.get("$defs", {}))

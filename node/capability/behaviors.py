@@ -9,10 +9,13 @@ from pydantic import Field
 from capabilities.models import Identity
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
+from node.actors.rules.shapes import Shaped
 from node.capability import benchmark as benchmarks
-from node.capability.rules.preferences import POLICIES
-from node.capability.services import capability_set, place_of, preferences_set, source_of
+from node.capability.rules.benchmark import Figure
+from node.capability.rules.preferences import POLICIES, Preferences
+from node.capability.services import Located, capability_set, place_of, preferences_set, source_of
 from node.machine.rules.instances import public_id
+from node.machine.rules.resources import ResourcesDocument
 from node.machine.services.ledger import ledger
 from node.models import BenchmarkRun, Node, Reservation
 from node.selectors import amount_of, onboarded, reservations_visible_to
@@ -35,7 +38,7 @@ class BenchmarkResponse(Message):
     version: int = Field(
         0, alias="Version", description="Version of the method; figures of two versions are not comparable."
     )
-    results: dict[str, Any] = Field(
+    results: Shaped[dict[str, Figure]] = Field(
         default_factory=dict, alias="Results", description="Value, unit and method by figure."
     )
     asked_at: str = Field("", alias="AskedAt")
@@ -48,21 +51,23 @@ class BenchmarkResponse(Message):
 class MachineCapability(Message):
     """Resources of a machine with their price, location, executors and benchmark figures."""
 
-    resources: dict[str, Any] | None = Field(None, alias="Resources")
+    resources: Shaped[ResourcesDocument] | None = Field(None, alias="Resources")
     price: dict[str, str] = Field(
         default_factory=dict,
         alias="Price",
         description="Price of one hour: amount (the fixed part) and currency; core, memory and gpu are the amounts for "
         "each core, GiB and GPU.",
     )
-    location: dict[str, Any] = Field(default_factory=dict, alias="Location")
-    located: dict[str, Any] = Field(
-        default_factory=dict,
+    location: Shaped[dict[str, str]] = Field(default_factory=dict, alias="Location")
+    located: Shaped[Located] = Field(
+        default_factory=Located,
         alias="Located",
         description="from (configured, observed, unknown), detail, hint, and the coordinates that bids name.",
     )
     executors: list[str] = Field(default_factory=list, alias="Executors")
-    benchmark: dict[str, Any] = Field(default_factory=dict, alias="Benchmark")
+    benchmark: Shaped[dict[str, Figure | str]] = Field(
+        default_factory=dict, alias="Benchmark", description="The figures by name, and their time `at`."
+    )
 
 
 class CapabilityResponse(Message):
@@ -70,7 +75,7 @@ class CapabilityResponse(Message):
 
     registered: MachineCapability = Field(alias="Registered")
     available: MachineCapability = Field(alias="Available")
-    locked: dict[str, dict[str, Any]] = Field(
+    locked: dict[str, Shaped[ResourcesDocument]] = Field(
         default_factory=dict,
         alias="Locked",
         description="Committed resources by allocation: of all people only for operators.",
@@ -101,7 +106,7 @@ class CapabilitySetRequest(OnNode):
 class PreferencesResponse(Message):
     """The preferences of the node."""
 
-    preferences: dict[str, Any] = Field(alias="Preferences")
+    preferences: Shaped[Preferences] = Field(alias="Preferences")
     known: dict[str, str] = Field(
         alias="Known", description="All preferences that can be set, with their meaning."
     )

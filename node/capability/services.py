@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypedDict
 
 from django.db import transaction
 
@@ -21,6 +21,14 @@ from node.models import Node
 
 UNKNOWN_HINT = (
     f"set it: {DMS} capability --location CONTINENT/COUNTRY/CITY; or name an MMDB file in DMS_GEOIP_MMDB"
+)
+
+
+# How the place of a node is known: it is `from` configured, observed or unknown. Its bids name the `coordinates`.
+Located = TypedDict(
+    "Located",
+    {"from": str, "detail": str, "hint": str, "observers": int, "address": str, "coordinates": list[float]},
+    total=False,
 )
 
 
@@ -52,14 +60,14 @@ def coordinates_of(node: Node) -> Coordinates | None:
         return None
 
 
-def source_of(node: Node) -> dict[str, Any]:
+def source_of(node: Node) -> Located:
     """Return the source of the location: `from` (configured, observed or unknown), `detail`, a `hint` when unknown,
     and the `coordinates` that bids name."""
     told = coordinates_of(node)
-    return _source(node) | ({"coordinates": list(told)} if told else {})
+    return _source(node) | {"coordinates": list(told)} if told else _source(node)
 
 
-def _source(node: Node) -> dict[str, Any]:
+def _source(node: Node) -> Located:
     if node.location:
         return {"from": "configured", "detail": "set by the owner"}
     if node.observed.get("place"):

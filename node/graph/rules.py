@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
-from typing import Any, Final
+from dataclasses import asdict, dataclass, field
+from typing import Final, TypedDict, cast
 
 SITE: Final = "site"
 NODE: Final = "node"
@@ -28,6 +28,18 @@ class Vertex:
     on: str | None = None
 
 
+class EdgeDocument(TypedDict):
+    """An `Edge` as JSON. A bandwidth without a limit is null."""
+
+    source: str
+    target: str
+    rtt_ms: float | None
+    bw_kbps: float | None
+    error: str
+    needed_ms: float
+    needed_kbps: float
+
+
 @dataclass(frozen=True, slots=True)
 class Edge:
     """The connection of two vertices, as measured and as limited.
@@ -44,9 +56,9 @@ class Edge:
     needed_ms: float = 0
     needed_kbps: float = 0
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> EdgeDocument:
         """Return it as JSON, which has no infinite numbers."""
-        found = {name: getattr(self, name) for name in self.__slots__}
+        found = cast("EdgeDocument", asdict(self))
         return found | {"bw_kbps": None if self.bw_kbps == math.inf else self.bw_kbps}
 
 

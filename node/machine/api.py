@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypedDict
 
 from django.db.models import QuerySet
-from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import extend_schema
 from rest_framework import serializers, viewsets
 from rest_framework.decorators import action
@@ -14,8 +13,13 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.caller import identity_of
-from node.capability.services import place_of, source_of
+from node.actors.rules.shapes import schema_of
+from node.capability.rules.benchmark import Figure
+from node.capability.services import Located, place_of, source_of
+from node.machine.rules.gpus import GpuDocument
+from node.machine.rules.hardware import GpuUseDocument, HardwareDocument
 from node.machine.rules.instances import public_id
+from node.machine.rules.ledger import LedgerDocument
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import ledger
 from node.machine.services.ports import port_ranges
@@ -29,6 +33,7 @@ from node.models import (
     UsageSample,
 )
 from node.pages.lists import Exported, listed, page_of
+from node.pages.shapes import shaped
 from node.pages.verbs import Members, Verb, Verbs
 from node.selectors import (
     benchmarks_visible_to,
@@ -43,6 +48,20 @@ from node.selectors import (
 from node.workers.selectors import node_state
 
 
+class ExecutorReport(TypedDict, total=False):
+    """Whether a node can use an executor, and if not, the reason and the remedy."""
+
+    available: bool
+    detail: str
+    hint: str
+    version: str
+    platforms: list[str] | None
+    unlimited: list[str]
+    cannot: list[str]
+    router: str
+    lost_at: str
+
+
 class NodeSerializer(serializers.ModelSerializer[Node]):
     """A node: registered, measured and operator-set facts."""
 
@@ -53,6 +72,13 @@ class NodeSerializer(serializers.ModelSerializer[Node]):
     allowances = serializers.SerializerMethodField()
     located = serializers.SerializerMethodField()
     public_ports = serializers.SerializerMethodField()
+
+    shapes: ClassVar = {
+        "hardware": HardwareDocument,
+        "executors": dict[str, ExecutorReport],
+        "location": dict[str, str],
+        "price": dict[str, str],
+    }
 
     class Meta:
         model = Node
@@ -102,7 +128,8 @@ class NodeSerializer(serializers.ModelSerializer[Node]):
         """Return continent, country and city as the owner has set them, else as observed."""
         return place_of(node)
 
-    def get_located(self, node: Node) -> dict[str, Any]:
+    @shaped
+    def get_located(self, node: Node) -> Located:
         """Return the source of the place (configured, observed, unknown), how many peers observed it, and how to set
         it."""
         return source_of(node)
@@ -110,6 +137,8 @@ class NodeSerializer(serializers.ModelSerializer[Node]):
 
 class SampleSerializer(serializers.ModelSerializer[UsageSample]):
     """The usage of the machine at one moment."""
+
+    shapes: ClassVar = {"gpus": list[GpuUseDocument]}
 
     class Meta:
         model = UsageSample
@@ -133,6 +162,8 @@ class ReservationSerializer(serializers.ModelSerializer[Reservation]):
     allocation_id = AllocationId()
     node = serializers.CharField(source="node.name", read_only=True)
     owner = serializers.CharField(source="owner.did", read_only=True)
+
+    shapes: ClassVar = {"gpus": list[GpuDocument], "predecessors": list[str]}
 
     class Meta:
         model = Reservation
@@ -187,6 +218,8 @@ class ForeignContainerSerializer(serializers.ModelSerializer[ForeignContainer]):
 
 class BenchmarkSerializer(serializers.ModelSerializer[BenchmarkRun]):
     """One benchmark of a node."""
+
+    shapes: ClassVar = {"results": dict[str, Figure]}
 
     class Meta:
         model = BenchmarkRun
@@ -260,7 +293,7 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
         rows = benchmarks_visible_to(identity_of(request)).filter(node=self.get_object())
         return page_of(self, rows.order_by("-asked_at", "-pk"))
 
-    @extend_schema(responses=OpenApiTypes.OBJECT)
+    @extend_schema(responses={200: schema_of(LedgerDocument)})
     @action(detail=True)
     def ledger(self, request: Request, pk: str = "") -> Response:
         """Return the onboarded, committed, allocated and free resources, and what other programs on the machine

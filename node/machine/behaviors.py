@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypedDict
 
 from pydantic import ConfigDict, Field
 
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
-from node.machine.rules.resources import Resources
+from node.actors.rules.shapes import Shaped
+from node.machine.rules.resources import Resources, ResourcesDocument
 from node.machine.services import onboarding
 from node.machine.services.hardware import hardware_of, usage_now
 from node.machine.services.ledger import ledger
@@ -71,12 +72,18 @@ class OnboardRequest(OnNode):
         }
 
 
+class Onboarded(TypedDict):
+    """The offer of a node; sizes are in bytes."""
+
+    onboarded_resources: ResourcesDocument
+
+
 class OnboardResponse(Message):
     """The resources that the machine offers now."""
 
     success: bool
     error: str | None = None
-    config: dict[str, Any] | None = Field(default=None, description="onboarded_resources; sizes in bytes.")
+    config: Shaped[Onboarded] | None = Field(default=None, description="onboarded_resources; sizes in bytes.")
 
 
 class OffboardResponse(Message):
@@ -97,7 +104,7 @@ class ResourcesResponse(Message):
     """Resources of the machine: sizes in bytes, clock speed in hertz."""
 
     ok: bool = Field(alias="OK")
-    resources: dict[str, Any] | None = Field(default=None, alias="Resources")
+    resources: Shaped[ResourcesDocument] | None = Field(default=None, alias="Resources")
     error: str | None = None
 
 

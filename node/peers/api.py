@@ -38,6 +38,8 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
         help_text="Milliseconds of the last ping, or else of the last message."
     )
 
+    shapes: ClassVar = {"addresses": list[str]}
+
     class Meta:
         model = Peer
         fields = (
@@ -103,6 +105,8 @@ class PeerEventSerializer(serializers.ModelSerializer[PeerEvent]):
 class NetworkHostSerializer(serializers.ModelSerializer[NetworkHost]):
     """The site's libp2p host: its state, and the addresses at which it listens."""
 
+    shapes: ClassVar = {"addresses": list[str]}
+
     class Meta:
         model = NetworkHost
         fields = ("id", "state", "detail", "since", "beat_at", "addresses")
@@ -134,6 +138,8 @@ class InvitationSerializer(serializers.ModelSerializer[Invitation]):
 
     state = serializers.CharField(read_only=True)
     created_by = serializers.CharField(source="created_by.did", read_only=True)
+
+    shapes: ClassVar = {"offers": list[str], "asks": list[str]}
 
     class Meta:
         model = Invitation

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from capabilities.rules.gojson import INT64_MAX
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
+from capabilities.token.rules.token_format import TokenListDocument
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.capability.services import place_of, source_of
+from node.actors.rules.shapes import Shaped
+from node.capability.services import Located, place_of, source_of
+from node.machine.rules.resources import ResourcesDocument
 from node.machine.services.hardware import hardware_of
 from node.machine.services.ledger import ledger
 from node.models import Node, Onboarding
 from node.network.admission import HELLO, STATUS
-from node.outside import OUTSIDE
+from node.outside import OUTSIDE, Interface
+from node.peers.rules.addresses import RecordDocument
 from node.peers.services.hello import greeted
 from node.peers.services.peers import own_addresses
 from node.status.metrics import exposition
@@ -54,14 +58,14 @@ class HelloResponse(Message):
     time: int | None = Field(None, alias="Time", description="Clock of the answering site, in ns since 1970.")
     version: str | None = Field(None, alias="Version", description="Version of the answering site.")
     clock: str | None = Field(None, alias="Clock", description="A warning when the clocks differ too much.")
-    record: dict[str, Any] | None = Field(
+    record: Shaped[RecordDocument] | None = Field(
         None, alias="Record", description="Signed address record of the answering site."
     )
-    revocations: dict[str, Any] | None = Field(
+    revocations: Shaped[TokenListDocument] | None = Field(
         None, alias="Revocations", description="Revocations since the cursor, as a token list."
     )
     cursor: int | None = Field(None, alias="Cursor", description="Value of Since for the next hello.")
-    given: dict[str, Any] | None = Field(
+    given: Shaped[TokenListDocument] | None = Field(
         None, alias="Given", description="Capabilities of the sender on this site, as a token list."
     )
     more: bool | None = Field(
@@ -73,7 +77,7 @@ class StatusResponse(Message):
     """Whether the node works, and what it offers. No configuration, no names, no addresses."""
 
     status: str = Field(alias="Status", description="OK or ERROR.")
-    resources: dict[str, Any] | None = Field(
+    resources: Shaped[ResourcesDocument] | None = Field(
         default=None, alias="Resources", description="The free part of the onboarded resources."
     )
 
@@ -106,11 +110,49 @@ def status(call: Call, request: Empty) -> StatusResponse:
     return StatusResponse(status="OK", resources=ledger(call.node).free.document())
 
 
+class NodeNetwork(TypedDict):
+    """The interfaces of the host node, and the `id` and `listen_addr` of a node in `p2p`."""
+
+    interfaces: list[Interface]
+    p2p: dict[str, str]
+
+
+class NodeConfig(TypedDict):
+    """The settings of a node that are no secret."""
+
+    name: str
+    version: str
+    advertise: list[str]
+
+
+class NodePlace(TypedDict, total=False):
+    """The place of a node, and how it is known."""
+
+    continent: str
+    country: str
+    city: str
+    located: Located
+
+
+class NodeStatus(TypedDict):
+    """A node. `resources` has its total, and once it is onboarded also onboarded, allocated and free."""
+
+    hostname: str
+    did: str
+    network: NodeNetwork
+    onboarded: bool
+    resources: dict[str, ResourcesDocument]
+    config: NodeConfig
+    location: NodePlace
+    errors: list[str]
+
+
 class NodeStatusResponse(Message):
     """One member for each node, by peer id: hostname, did, network, onboarded, resources, config (no secrets),
     location, errors."""
 
     model_config = ConfigDict(extra="allow")
+    __pydantic_extra__: dict[str, Shaped[NodeStatus]] = Field(init=False)
 
 
 @behavior("/dms/node/status", request=Empty, response=NodeStatusResponse)
@@ -130,10 +172,10 @@ def _answer(call: Call) -> NodeStatusResponse:
     return NodeStatusResponse.model_validate({node.peer_id: _entry(node, call.node) for node in nodes})
 
 
-def _entry(node: Node, local: Node) -> dict[str, Any]:
+def _entry(node: Node, local: Node) -> NodeStatus:
     errors: list[str] = []
     onboarded = Onboarding.objects.filter(node=node).exists()
-    resources: dict[str, Any] = {}
+    resources: dict[str, ResourcesDocument] = {}
     try:
         resources["total"] = hardware_of(node).resources().document()
         if onboarded:
@@ -162,7 +204,7 @@ def _entry(node: Node, local: Node) -> dict[str, Any]:
         "onboarded": onboarded,
         "resources": resources,
         "config": {"name": node.name, "version": version(), "advertise": addresses},
-        "location": place_of(node) | {"located": source_of(node)},
+        "location": cast("NodePlace", place_of(node)) | {"located": source_of(node)},
         "errors": errors,
     }
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from django.core.management import call_command
 
+from dmsweb.api.answers.stub import STUB, answers_stub
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.sqlite
@@ -38,6 +39,11 @@ def test_the_api_document_is_that_of_the_code(tmp_path: Path) -> None:
     )
     difference = "\n".join(difflib.unified_diff(found, wanted, "docs/openapi.json", "the code", lineterm=""))
     assert not difference, f"{difference}\nWrite it again with: {WRITE}"
+
+
+def test_the_types_of_the_command_line_are_those_of_the_api_document() -> None:
+    is_current = STUB.read_text("utf-8") == answers_stub()
+    assert is_current, "write them again with: manage.py answers"
 
 
 def test_a_public_site_passes_the_checks_for_deployment(tmp_path: Path) -> None:

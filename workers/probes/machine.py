@@ -13,7 +13,8 @@ import psutil
 
 from capabilities.rules.full_disk import engine_root
 from node.capability.rules.benchmark import Figure
-from node.machine.rules.hardware import HardwareFacts, Usage, UsageDocument
+from node.machine.rules.hardware import HardwareDocument, HardwareFacts, Usage, UsageDocument
+from node.outside import Interface
 from workers.probes import cgroup, cpu, gpu
 from workers.probes.benchmark import measure
 from workers.probes.network import own_address, port_busy
@@ -35,7 +36,7 @@ class MachineProbe:
         self._before_at = time.monotonic()
         self._percent = psutil.cpu_percent(interval=None)
 
-    def hardware(self) -> dict[str, Any]:
+    def hardware(self) -> HardwareDocument:
         """Return the facts (`HardwareFacts.document()`)."""
         total = psutil.virtual_memory().total
         memory = min(total, cgroup.memory_limit_bytes() or total)
@@ -67,7 +68,7 @@ class MachineProbe:
         """Measure the machine within the time (`node.capability.rules.benchmark.NAMES`)."""
         return measure(self.work, budget_s, max(1, round(cpu.usable_centicores() / 100)))
 
-    def interfaces(self) -> list[dict[str, object]]:
+    def interfaces(self) -> list[Interface]:
         """Return the network interfaces that are up (`node.outside.Probe.interfaces`)."""
         up = psutil.net_if_stats()
         kinds = (socket.AF_INET, socket.AF_INET6)

@@ -5,11 +5,29 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
+from typing import TypedDict
 
 from capabilities.rules.times import moment_of
 from capabilities.token.rules.chains import check_link, check_signature, withdrawn
 from capabilities.token.rules.token_format import Token, TokenFault
+
+
+class LinkDocument(TypedDict):
+    """One link of a chain as JSON, with its faults if it does not hold."""
+
+    position: int
+    action: str
+    issuer: str
+    subject: str
+    audience: str
+    topics: list[str]
+    capabilities: list[str]
+    depth: int
+    expires: int
+    expires_at: str
+    key: str
+    holds: bool
+    faults: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +38,7 @@ class Link:
     token: Token
     faults: tuple[str, ...]
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> LinkDocument:
         """Return the link as a JSON object. `expires` is in nanoseconds, and `expires_at` is the same as a time."""
         token = self.token
         return {

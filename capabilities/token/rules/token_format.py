@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypedDict
 
 from capabilities.key.rules.did import check as check_did
 from capabilities.key.rules.did import did_of
@@ -41,6 +41,40 @@ _LIST = frozenset({"tok"})
 _SIGNED_PREFIX = b"dms:token:"
 
 
+class DidObject(TypedDict, total=False):
+    """A DID as JSON; without `uri` it is the empty one."""
+
+    uri: str
+
+
+class TokenClaims(TypedDict, total=False):
+    """The signed members of a token. `chain` is the token that it rests on."""
+
+    act: str
+    iss: DidObject
+    sub: DidObject
+    aud: DidObject
+    topic: list[str]
+    cap: list[str] | None
+    nonce: str
+    exp: int
+    depth: int
+    chain: TokenDocument
+    sig: str
+
+
+class TokenDocument(TypedDict):
+    """A token as JSON."""
+
+    dms: TokenClaims
+
+
+class TokenListDocument(TypedDict, total=False):
+    """A token list as JSON; an empty one has no member."""
+
+    tok: list[TokenDocument]
+
+
 class TokenFault(Refusal):
     """A token is invalid. `check` names the failed check.
 
@@ -60,7 +94,7 @@ def bad(detail: str, hint: str = "") -> TokenFault:
     return TokenFault("bad_token", f"bad token: {detail}", check="form", hint=hint)
 
 
-def did_document(did: str) -> dict[str, str]:
+def did_document(did: str) -> DidObject:
     """Return the JSON object of a DID, which is `{}` for an empty one."""
     return {"uri": did} if did else {}
 
@@ -175,9 +209,9 @@ class Token:
             yield link
             link = link.chain
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> TokenDocument:
         """Return the token as a JSON value, with its members in the order of the wire format."""
-        inner: dict[str, Any] = {
+        inner: TokenClaims = {
             "act": self.action,
             "iss": did_document(self.issuer),
             "sub": did_document(self.subject),
@@ -355,7 +389,7 @@ class TokenList:
 
     tokens: tuple[Token, ...] = ()
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> TokenListDocument:
         """Return the list as a JSON value."""
         return {"tok": [token.document() for token in self.tokens]} if self.tokens else {}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import tarfile
 import time
-from typing import Any
+from typing import Any, TypedDict
 
 from django.http import HttpResponseBase
 from drf_spectacular.types import OpenApiTypes
@@ -19,10 +19,35 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.browse.answers import download, shown
 from deployments.access.browse.services import Browsed
 from deployments.rules.browsing import ENTRIES_MAX
+from node.actors.rules.shapes import schema_of
 
 PATH = OpenApiParameter("path", str, description="The path of a file or folder; default: `/`.")
 # The names of the actions that `FilesMixin` adds.
 FILES_ACTIONS = ("files", "file_write", "folder_make", "file_delete", "content")
+
+
+class FileFacts(TypedDict, total=False):
+    """A file, a link with its target `to`, or a folder with some of its `total` entries.
+
+    `changed` is in seconds since 1970. `exact` is false if the name is no UTF-8.
+    """
+
+    name: str
+    type: str
+    size: int
+    mode: int
+    changed: int
+    to: str
+    exact: bool
+    total: int
+    entries: list[FileFacts]
+
+
+class Written(TypedDict, total=False):
+    """How many files and bytes have been written."""
+
+    files: int
+    bytes: int
 
 
 class Bytes(BaseParser):
@@ -52,7 +77,7 @@ class FilesMixin:
                 "limit", int, description=f"Return at most so many entries, up to {ENTRIES_MAX}."
             ),
         ],
-        responses=OpenApiTypes.OBJECT,
+        responses={200: schema_of(FileFacts)},
     )
     @action(detail=True, filterset_fields=(), search_fields=(), parser_classes=[Bytes])
     def files(self, request: Request, pk: str = "") -> Response:
@@ -60,7 +85,7 @@ class FilesMixin:
         first, most = (_number(request, name, default) for name, default in (("offset", 0), ("limit", 1_000)))
         return Response(self.files_of(request, pk).do("look", _path(request), first, min(most, ENTRIES_MAX)))
 
-    @extend_schema(parameters=[PATH], request=OpenApiTypes.BINARY, responses=OpenApiTypes.OBJECT)
+    @extend_schema(parameters=[PATH], request=OpenApiTypes.BINARY, responses={200: schema_of(Written)})
     @files.mapping.put
     def file_write(self, request: Request, pk: str = "") -> Response:
         """Write a file of up to 1 MiB. `./dms cp` and the WebSocket of exec take files of any size."""
@@ -76,13 +101,13 @@ class FilesMixin:
             tar.addfile(info, io.BytesIO(data))
         return Response(place.do("unpack", f"{folder}/", data=archive.getvalue()))
 
-    @extend_schema(parameters=[PATH], request=None, responses=OpenApiTypes.OBJECT)
+    @extend_schema(parameters=[PATH], request=None, responses={200: schema_of(FileFacts)})
     @files.mapping.post
     def folder_make(self, request: Request, pk: str = "") -> Response:
         """Make a folder."""
         return Response(self.files_of(request, pk).do("folder", _path(request)))
 
-    @extend_schema(parameters=[PATH], responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(parameters=[PATH], responses={200: schema_of(FileFacts)})
     @files.mapping.delete
     def file_delete(self, request: Request, pk: str = "") -> Response:
         """Delete a file, or a folder with its content."""

@@ -20,6 +20,8 @@ class ExecSessionSerializer(serializers.ModelSerializer[ExecSession]):
     allocation_id = AllocationId(allow_null=True, help_text="Null for work on the files of a volume.")
     volume = serializers.CharField(read_only=True, allow_null=True, help_text="The name of the volume.")
 
+    shapes: ClassVar = {"command": list[str]}
+
     class Meta:
         model = ExecSession
         fields = (

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
 
 from django.db.models import QuerySet
 from django.utils import timezone
@@ -18,6 +17,7 @@ from capabilities.services import authorize
 from deployments.access.open.rules import PUBLISH, public_words
 from deployments.models import DOCUMENTS, Access, WebAddress
 from deployments.selectors import lacks_on
+from deployments.spec.formats.answers import PublicPort
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class Publication:
         """The sentence that people see about it."""
         return public_words(self.allocation, self.port, self.link_ends_at)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> PublicPort:
         """Return it as a JSON object."""
         return {
             "allocation": self.allocation,
@@ -49,7 +49,7 @@ class Publication:
             "access": self.access,
             "web_name": self.name,
             "domain": self.domain,
-            "link_ends_at": self.link_ends_at and self.link_ends_at.isoformat(),
+            "link_ends_at": self.link_ends_at.isoformat() if self.link_ends_at else None,
             "words": self.words,
         }
 

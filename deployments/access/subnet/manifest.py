@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
 
 from deployments.access.subnet.rules.pool import PREFIX, private_pool
 from deployments.access.subnet.rules.wire import Plan
@@ -13,6 +12,7 @@ from deployments.lifecycle.version.selectors import readable
 from deployments.models import Deployment, Subnet
 from deployments.spec.ensemble.manifest import dns_record, subnet_manifest
 from deployments.spec.ensemble.workload.networks import USUAL, Network
+from deployments.spec.formats.manifest import SubnetManifest
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Addressed:
     address: str
 
 
-def subnet_of(deployment: Deployment, allocations: Sequence[Addressed]) -> dict[str, Any]:
+def subnet_of(deployment: Deployment, allocations: Sequence[Addressed]) -> SubnetManifest:
     """Return the manifest. With several networks, `cidr` is the usual one, or else that of the first allocation."""
     row = (
         Subnet.objects.filter(pk=deployment.pk).only("plan", "troubles").first()

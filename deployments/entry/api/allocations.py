@@ -25,6 +25,7 @@ from deployments.access.exec.services import EXEC
 from deployments.access.logs import frames
 from deployments.access.logs.query import STREAMS
 from deployments.lifecycle.allocation.logs import answer
+from deployments.lifecycle.allocation.rules.usage import GpuPortion
 from deployments.models import (
     DOCUMENTS,
     Allocation,
@@ -40,6 +41,7 @@ from deployments.selectors import (
     with_id,
     with_version,
 )
+from deployments.spec.formats.answers import GivenPort
 from deployments.storage.files.views import results_answer
 from node.machine.services.kept import kept_size
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -115,6 +117,8 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
     def _names(self) -> SiteNames:
         return SiteNames()
 
+    shapes: ClassVar = {"ports": list[GivenPort]}
+
     class Meta:
         model = Allocation
         fields = (
@@ -187,6 +191,8 @@ class AttemptSerializer(serializers.ModelSerializer[AllocationAttempt]):
 
 class AllocationSampleSerializer(serializers.ModelSerializer[AllocationSample]):
     """The resource use of an allocation at one moment. Counters run from the start of its attempt."""
+
+    shapes: ClassVar = {"gpus": list[GpuPortion]}
 
     class Meta:
         model = AllocationSample

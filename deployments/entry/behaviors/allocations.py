@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 from django.db.models import QuerySet
 from pydantic import Field
@@ -20,13 +19,14 @@ from deployments.engine.wishes import (
     allocations_restart_ask,
     deployment_start,
 )
-from deployments.lifecycle.allocation.rules.usage import refuse_too_many, step_for
+from deployments.lifecycle.allocation.rules.usage import AllocationUsage, refuse_too_many, step_for
 from deployments.lifecycle.allocation.selectors import current, histories, silent_places
 from deployments.messages import GRACE_SAYS, SILENT_SAYS
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import (
+    AllocationView,
     allocation_of,
     allocation_view,
     allocations_visible_to,
@@ -36,13 +36,14 @@ from deployments.selectors import (
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.actors.rules.shapes import Shaped
 from node.capability.rules.money import ABOVE_LIMIT
 
 
 class AllocationsListResponse(Message):
     """The allocations that run or wait on this node, as far as the caller may see them."""
 
-    allocations: list[dict[str, Any]] = Field(alias="allocations")
+    allocations: list[Shaped[AllocationView]] = Field(alias="allocations")
     error: str = Field("", alias="error")
 
 
@@ -196,7 +197,7 @@ class AllocationStatsResponse(Message):
 
     ok: bool = Field(True, alias="OK")
     interval_s: float = Field(alias="IntervalSeconds", description="Seconds between two samples.")
-    allocations: list[dict[str, Any]] = Field(alias="Allocations")
+    allocations: list[Shaped[AllocationUsage]] = Field(alias="Allocations")
     total: int = Field(alias="Total")
     error: str = Field("", alias="Error")
 

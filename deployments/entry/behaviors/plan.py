@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from pydantic import Field
 
 from capabilities.people.services import team_get
 from deployments.engine.preview import launch_of
 from deployments.given import read_given
 from deployments.messages import CONSENT_SAYS, NewDeploymentRequest, PlannedAction
-from deployments.placement.consent.rules import Machines
+from deployments.placement.consent.rules import Machines, Stranger
+from deployments.placement.plan.answers import PlannedNeed, PlannedPlace, PlanTotals
 from deployments.placement.plan.services import plan
+from deployments.spec.formats.answers import Doubt, NamedVolume, Reason
 from deployments.storage.secret.services import demand_secrets
 from deployments.storage.volume.told import volumes_told
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
+from node.capability.rules.money import TotalDocument
 from node.machine.services.hardware import usage_of
 
 
@@ -29,32 +31,32 @@ class PlanResponse(Message):
         default_factory=list,
         description="The actions of the engine with these bids, in order, if every node does what it is asked.",
     )
-    placements: list[dict[str, Any]] = Field(
+    placements: list[Shaped[PlannedPlace]] = Field(
         description="subject (ensemble node), peer, site (DID; empty: this site), site_name, cost, terms (its parts), "
         "price (for an hour), why, allocations, resources, ports."
     )
-    reasons: list[dict[str, Any]] = Field(
+    reasons: list[Shaped[Reason]] = Field(
         description="Every failed check: subject, peer, check, message, path, needed, available, hint."
     )
-    allocations: list[dict[str, Any]] = Field(description="The resources that each allocation needs.")
-    totals: dict[str, Any] = Field(
+    allocations: list[Shaped[PlannedNeed]] = Field(description="The resources that each allocation needs.")
+    totals: Shaped[PlanTotals] = Field(
         description="needed, and the ledger: onboarded, allocated, committed, volumes, images, kept_containers, free, "
         "used_by_others."
     )
-    price: dict[str, Any] = Field(
-        default_factory=dict,
+    price: Shaped[TotalDocument] = Field(
+        default_factory=TotalDocument,
         description="The sum for an hour: amounts by currency, unpriced (how many parts have no price), words.",
     )
-    warnings: list[dict[str, Any]] = Field(
+    warnings: list[Shaped[Doubt]] = Field(
         default_factory=list,
         description="Members without effect and other doubtful parts: path, line, column, message, hint.",
     )
-    volumes: list[dict[str, Any]] = Field(
+    volumes: list[Shaped[NamedVolume]] = Field(
         default_factory=list,
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one), "
         "note (a sentence, if there is more to say).",
     )
-    consent: list[dict[str, Any]] | None = Field(None, description=CONSENT_SAYS)
+    consent: list[Shaped[Stranger]] | None = Field(None, description=CONSENT_SAYS)
 
 
 @behavior("/dms/node/deployment/plan", request=NewDeploymentRequest, response=PlanResponse)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from itertools import groupby
-from typing import Any
+from typing import cast
 
 from django.db.models import Q, QuerySet
 
@@ -13,7 +13,14 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
-from deployments.lifecycle.allocation.rules.usage import Point, of_granted, rates, series
+from deployments.lifecycle.allocation.rules.usage import (
+    AllocationUsage,
+    Point,
+    UsageHistory,
+    of_granted,
+    rates,
+    series,
+)
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.selectors import allocations_visible_to
 from node.peers.selectors.names import SiteNames
@@ -31,7 +38,7 @@ def samples_visible_to(identity: Identity) -> QuerySet[AllocationSample]:
     return AllocationSample.objects.filter(allocation__in=allocations_visible_to(identity).values("pk"))
 
 
-def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, dict[str, Any]]:
+def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, AllocationUsage]:
     """Return the current resource use of each instance, by key. Figures are null if there is no recent sample."""
     rows = {allocation.pk: allocation for allocation in allocations}
     since = now - timedelta(seconds=NUMBERS.allocation_sample_s * CURRENT_TURNS)
@@ -43,7 +50,7 @@ def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, dict[
 
 def histories(
     allocations: Iterable[Allocation], start: datetime, end: datetime, step_s: int
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, UsageHistory]:
     """Return the samples of each instance, by key, from `start` to `end` in steps. Columns may be empty."""
     keys = [allocation.pk for allocation in allocations]
     kept_alone = step_s >= NUMBERS.allocation_samples_step_s
@@ -56,10 +63,10 @@ def histories(
             f"and one request may read at most {NUMBERS.stats_rows_max}",
             hint=f"give a Step of {NUMBERS.allocation_samples_step_s} s or more, an AllocationName, or a shorter time",
         )
-    found: dict[str, dict[str, Any]] = {key: series([], step_s) | {"step_s": step_s} for key in keys}
+    found: dict[str, UsageHistory] = {key: _history([], step_s) for key in keys}
     points = _points(keys, start, end, kept_alone=kept_alone)
     for key, group in groupby(points, key=lambda pair: pair[0]):
-        found[key] = series([point for _, point in group], step_s) | {"step_s": step_s}
+        found[key] = _history([point for _, point in group], step_s)
     return found
 
 
@@ -73,7 +80,11 @@ def _points(
         yield key, Point(**dict(zip(FIELDS, values, strict=True)))
 
 
-def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
+def _history(points: list[Point], step_s: int) -> UsageHistory:
+    return cast("UsageHistory", {**series(points, step_s), "step_s": step_s})
+
+
+def _figures(allocation: Allocation, points: Sequence[Point]) -> AllocationUsage:
     granted = allocation.resources
     running = allocation.status == Allocation.Status.RUNNING
     last = points[-1] if points and running else None
@@ -81,7 +92,7 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
     moving = rates(before, last) if last else dict.fromkeys(rates(None, EMPTY))
     if last is not None:
         moving["cpu_percent"] = last.cpu_percent
-    return {
+    figures = {
         "id": allocation.public_id,
         "name": str(allocation),
         "deployment_id": allocation.deployment_id,
@@ -101,6 +112,7 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
         "pids": last and last.pids,
         "gpus": list(last.gpus) if last else [],
     }
+    return cast("AllocationUsage", figures)
 
 
 EMPTY = Point(at=datetime.min)

@@ -14,6 +14,7 @@ from deployments.lifecycle.change.rules.standing import Standing
 from deployments.lifecycle.change.selectors import entries_of, listed, may_read, versions_visible_to
 from deployments.models import Version
 from deployments.rules.states import UpdateState
+from deployments.spec.formats.answers import Reason
 
 
 class UpdateSerializer(serializers.Serializer[Any]):
@@ -31,6 +32,8 @@ class UpdateSerializer(serializers.Serializer[Any]):
     failed = serializers.CharField(help_text="The instance that did not get ready, whose log may tell why.")
     created_at = serializers.DateTimeField()
     changed_at = serializers.DateTimeField()
+
+    shapes: ClassVar = {"reasons": list[Reason]}
 
 
 class VersionSerializer(serializers.Serializer[Any]):

@@ -9,10 +9,13 @@ from pydantic import Field
 from deployments.lifecycle.change.rules.difference import Difference
 from deployments.lifecycle.change.selectors import Entry
 from deployments.messages import AGREED_SAYS, CONSENT_SAYS, MACHINES_SAYS, PULL_SAYS, DeploymentRequest
-from deployments.placement.consent.rules import Machines
+from deployments.placement.consent.rules import Machines, Stranger
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble.limits import SERVICE_COPIES
+from deployments.spec.formats.answers import Reason
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
+from node.capability.rules.money import TotalDocument
 
 # The largest number that every database stores in the column of a version.
 NUMBER_MAX = 2**31 - 1
@@ -138,16 +141,16 @@ class ChangePlanResponse(Message):
         default_factory=list, alias="Notes", description="Sentences to read first, such as on new volumes."
     )
     fits: bool = Field(alias="Fits")
-    reasons: list[dict[str, Any]] = Field(alias="Reasons", description="Every failed check, as in a plan.")
-    price_before: dict[str, Any] = Field(alias="PriceBefore", description=PRICE_SAYS)
-    price_after: dict[str, Any] = Field(alias="PriceAfter", description=PRICE_SAYS)
+    reasons: list[Shaped[Reason]] = Field(alias="Reasons", description="Every failed check, as in a plan.")
+    price_before: Shaped[TotalDocument] = Field(alias="PriceBefore", description=PRICE_SAYS)
+    price_after: Shaped[TotalDocument] = Field(alias="PriceAfter", description=PRICE_SAYS)
     ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
     second_writer: bool = Field(
         False,
         alias="SecondWriter",
         description="Copies would begin to write to one volume; a note says which.",
     )
-    consent: list[dict[str, Any]] | None = Field(None, alias="Consent", description=CONSENT_SAYS)
+    consent: list[Shaped[Stranger]] | None = Field(None, alias="Consent", description=CONSENT_SAYS)
 
 
 class HistoryRequest(DeploymentRequest):

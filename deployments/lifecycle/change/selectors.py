@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 from django.db.models import F, QuerySet
@@ -28,7 +28,9 @@ from deployments.selectors import ID_SHORT, SHOWN, deployment_get, lacks_on, sha
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.workload.build import BUILD, CONTEXT
 from deployments.spec.ensemble.workload.files import BUNDLE, FILES
+from deployments.spec.formats.answers import Reason
 from deployments.storage.volume.services import unfinished_called
+from node.actors.rules.shapes import Shaped
 
 UPDATE: Final = "/dms/node/deployment/update"
 _BUNDLES: Final = re.compile(rf"{BUILD}\.{CONTEXT}|{FILES}\..*\.{BUNDLE}")
@@ -45,7 +47,7 @@ class Course:
     moves: list[str]  # the ensemble nodes that go to another machine
     canary: int
     reason: str
-    reasons: list[dict[str, Any]]
+    reasons: list[Shaped[Reason]]
     failed: str
     created_at: datetime
     changed_at: datetime

@@ -8,7 +8,9 @@ from typing import Any, Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from deployments.messages import AGREED_SAYS
+from deployments.spec.formats.answers import GivenPort
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 
 Number = int | float | str
 
@@ -129,7 +131,7 @@ class ContainerItem(Message):
     deployment: str = Field("", alias="Deployment", description="Name of the deployment.")
     allocation_id: str = Field("", alias="AllocationID")
     owner: str = Field("", alias="Owner", description="DID of the owner.")
-    ports: list[dict[str, Any]] = Field(default_factory=list, alias="Ports")
+    ports: list[Shaped[GivenPort]] = Field(default_factory=list, alias="Ports")
     since: str | None = Field(None, alias="Since")
     cpu_limit: float | None = Field(None, alias="CPULimit", description="Number of cores.")
     ram_limit_bytes: int | None = Field(None, alias="RAMLimitBytes")

@@ -11,12 +11,25 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import identity_of
 from capabilities.services import bound_to, sees_all
 from deployments.models import Bid, BidRequest
+from deployments.placement.bids.rules.documents import AnswerDocument, RequestDocument, WaveDocument
+from deployments.placement.bids.rules.request import OutdatedThere
+from deployments.placement.graph.rules import LinkMeasure
 from deployments.selectors import bid_requests_visible_to, visible_to
+from deployments.spec.formats.answers import Reason
 from node.peers.selectors.names import SiteNames
 
 
 class BidRequestSerializer(serializers.ModelSerializer[BidRequest]):
     """A bid request; `site` is the DID of the site that sent it, empty for this site."""
+
+    shapes: ClassVar = {
+        "request": RequestDocument,
+        "outdated": dict[str, OutdatedThere],
+        "asked": list[str],
+        "unanswered": dict[str, str],
+        "gossip": WaveDocument,
+        "links": list[LinkMeasure],
+    }
 
     class Meta:
         model = BidRequest
@@ -41,6 +54,13 @@ class BidSerializer(serializers.ModelSerializer[Bid]):
     @cached_property
     def _names(self) -> SiteNames:
         return SiteNames()
+
+    shapes: ClassVar = {
+        "bid": AnswerDocument,
+        "reasons": list[Reason],
+        "terms": dict[str, float],
+        "why": Reason,
+    }
 
     class Meta:
         model = Bid

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Literal, TypedDict
 
 from pydantic import Field
 
 from capabilities.rules.refusal import not_found
 from deployments.models import Bid
+from deployments.placement.bids.rules.documents import AnswerDocument, RequestDocument, WaveDocument
 from deployments.selectors import bid_requests_visible_to
+from deployments.spec.formats.answers import Reason
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 
 
 class BidRequestsRequest(Message):
@@ -24,10 +27,25 @@ class BidRequestsRequest(Message):
     offset: int = Field(0, alias="Offset", ge=0)
 
 
+class BidRequestEntry(TypedDict):
+    """A bid request. `From` is empty for one of this site; `Unanswered` says for each silent site why."""
+
+    ID: int
+    EnsembleID: str
+    Round: int
+    From: str
+    To: list[str]
+    Gossip: WaveDocument
+    Unanswered: dict[str, str]
+    CreatedAt: str
+    ClosedAt: str
+    Request: RequestDocument
+
+
 class BidRequestsResponse(Message):
     """Bid requests, newest first: id, ensemble, round, the site that asks, the sites asked, and the request itself."""
 
-    bid_requests: list[dict[str, Any]] = Field(alias="BidRequests")
+    bid_requests: list[Shaped[BidRequestEntry]] = Field(alias="BidRequests")
     total: int = Field(alias="Total")
 
 
@@ -42,10 +60,26 @@ class RegisteredBidsRequest(Message):
     nonce: int | None = Field(None, alias="Nonce", description="`Request.Nonce`, with the request's own id.")
 
 
+class BidEntry(TypedDict):
+    """An answer to a bid request, and `Why` it has won or lost. `Terms` are the parts of its `Cost`."""
+
+    ID: int
+    Node: str
+    Peer: str
+    EnsembleNode: str
+    Verdict: str
+    Cost: float | None
+    Terms: dict[str, float]
+    Why: Reason
+    Reasons: list[Reason]
+    Bid: AnswerDocument
+    ValidUntil: str
+
+
 class RegisteredBidsResponse(Message):
     """All answers to the bid request: node, ensemble node, verdict, cost, why, reasons, and the signed document."""
 
-    bids: list[dict[str, Any]] = Field(alias="Bids")
+    bids: list[Shaped[BidEntry]] = Field(alias="Bids")
 
 
 @behavior("/dms/node/bids/requests", request=BidRequestsRequest, response=BidRequestsResponse)
@@ -57,7 +91,7 @@ def bid_requests(call: Call, request: BidRequestsRequest) -> BidRequestsResponse
     if request.ensemble_id:
         rows = rows.filter(ensemble_id=request.ensemble_id)
     page = rows.order_by("-pk")[request.offset : request.offset + request.limit]
-    listed = [
+    listed: list[BidRequestEntry] = [
         {
             "ID": row.pk,
             "EnsembleID": row.ensemble_id,
@@ -88,7 +122,7 @@ def bids_list(call: Call, request: RegisteredBidsRequest) -> RegisteredBidsRespo
     if row is None:
         raise not_found("bid request", str(request.bid_request_id))
     bids = Bid.objects.filter(request=row).select_related("node").order_by("ensemble_node", "cost", "pk")
-    listed = [
+    listed: list[BidEntry] = [
         {
             "ID": bid.pk,
             "Node": bid.node.name,

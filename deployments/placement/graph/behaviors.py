@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from pydantic import Field
 
@@ -13,7 +13,8 @@ from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, visible_to
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.graph.rules import HERE, Graph
+from node.actors.rules.shapes import Shaped
+from node.graph.rules import HERE, EdgeDocument, Graph
 from node.graph.selectors import node_vertices, sites_graph
 from node.models import Node
 from node.selectors import peers_visible_to
@@ -27,13 +28,23 @@ class GraphRequest(Message):
     ensemble_id: str = Field("", alias="EnsembleID")
 
 
+class VertexDocument(TypedDict):
+    """A site, a node or an ensemble node, and the vertex that it is `on`."""
+
+    id: str
+    kind: str
+    name: str
+    state: str
+    on: str | None
+
+
 class GraphResponse(Message):
     """The vertices and their edges. `on` names the vertex that carries another one."""
 
-    vertices: list[dict[str, Any]] = Field(
+    vertices: list[Shaped[VertexDocument]] = Field(
         alias="Vertices", description="id, kind (site, node, ensemble node), name, state, on."
     )
-    edges: list[dict[str, Any]] = Field(
+    edges: list[Shaped[EdgeDocument]] = Field(
         alias="Edges",
         description="source, target, rtt_ms, bw_kbps, error, and the limits needed_ms and needed_kbps.",
     )

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any
+from typing import Any, cast
 
 from django.db import connections
 from django.utils import timezone
@@ -37,6 +37,7 @@ from deployments.placement.consent.rules import AllowedSites, Machines, Stranger
 from deployments.placement.consent.selectors import allowed_sites_for, strangers_in
 from deployments.placement.graph.rules import LinkMeasure
 from deployments.placement.matching import Offer, Why, explain
+from deployments.placement.plan.answers import PlannedNeed, PlannedPlace, PlanTotals
 from deployments.placement.queue.services import queue
 from deployments.placement.quota.services import quota_reasons
 from deployments.placement.services.choice import (
@@ -59,6 +60,7 @@ from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem
+from deployments.spec.formats import answers
 from deployments.storage.volume.places import request_of
 from deployments.storage.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared
@@ -251,10 +253,10 @@ class Plan:
     placeable: bool
     would_queue: bool
     ahead: int
-    placements: list[dict[str, Any]] = field(default_factory=list)
+    totals: PlanTotals
+    placements: list[PlannedPlace] = field(default_factory=list)
     reasons: list[Line] = field(default_factory=list)
-    allocations: list[dict[str, Any]] = field(default_factory=list)
-    totals: dict[str, Any] = field(default_factory=dict)
+    allocations: list[PlannedNeed] = field(default_factory=list)
     price: Total = Total()
     warnings: list[Problem] = field(default_factory=list)
     consent: list[Stranger] = field(default_factory=list)
@@ -368,7 +370,7 @@ def plan(
         allocations=[
             _need(name, item, config) for name, spec in config.nodes.items() for item in spec.allocations
         ],
-        totals={"needed": sum_of(demand.parts).view()} | view,
+        totals={"needed": sum_of(demand.parts).view(), **view},
         price=Total.of(prices) if placement.complete else Total(),
         warnings=apart_warnings(
             (key, nodes[key].name, item)
@@ -463,7 +465,7 @@ class _Placed:
         """Return the price for an hour of the ensemble node `name` on the node with this key."""
         return self._prices[name, key]
 
-    def document(self, name: str, key: str) -> dict[str, object]:
+    def document(self, name: str, key: str) -> PlannedPlace:
         """Return the placement of the ensemble node `name` on the node with this key."""
         node, spec, offer = self._nodes[key], self._config.nodes[name], self._offers[name, key]
         why = self._whys.get((name, key), {})
@@ -478,7 +480,9 @@ class _Placed:
             "terms": dict(offer.terms),
             "price": price.document() if price else {},
             "compared": [one.document() for one in self._compared[name, key].lines],
-            "why": {part: with_names(str(text), self._named) for part, text in why.items()},
+            "why": cast(
+                "answers.Reason", {part: with_names(str(text), self._named) for part, text in why.items()}
+            ),
             "allocations": list(spec.allocations),
             "resources": bidding.needed_by_node(spec, self._config).view(),
             "ports": {
@@ -499,8 +503,11 @@ class _Placed:
         }
 
 
-def _need(name: str, item: str, config: Ensemble) -> dict[str, object]:
+def _need(name: str, item: str, config: Ensemble) -> PlannedNeed:
     spec = config.allocations[item]
-    return {"subject": f"{name}.{item}", "executor": spec.executor, "type": spec.type} | {
-        "needed": bidding.needed(spec.resources).view()
+    return {
+        "subject": f"{name}.{item}",
+        "executor": spec.executor,
+        "type": spec.type,
+        "needed": bidding.needed(spec.resources).view(),
     }

@@ -10,6 +10,8 @@ from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import limit_set, question_of
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
+from node.capability.rules.money import TotalDocument
 
 LIMIT_SAYS = (
     'The amount for an hour above which you are asked: {"amount": "1", "currency": "EUR"}; empty: never.'
@@ -33,8 +35,8 @@ class PriceResponse(Message):
     """The sum for an hour, and whether the caller wants to be asked before deploying."""
 
     limit: dict[str, str] = Field(default_factory=dict, alias="Limit", description=LIMIT_SAYS)
-    price: dict[str, Any] = Field(
-        default_factory=dict,
+    price: Shaped[TotalDocument] = Field(
+        default_factory=TotalDocument,
         alias="Price",
         description="amounts by currency, unpriced (how many parts have no price), words; empty without a limit.",
     )

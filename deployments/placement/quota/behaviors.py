@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from pydantic import Field
 
@@ -16,6 +16,7 @@ from deployments.placement.quota.rules import Amounts, Limits, read_limits
 from deployments.placement.quota.services import limits_in, limits_of, quota_set, used_by
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.actors.rules.shapes import Shaped
 
 SET = "/dms/node/quota/set"
 KNOWN = f"give an account's name or a DID; {DMS} user list shows them"
@@ -56,6 +57,27 @@ class QuotaSetRequest(Message):
     )
 
 
+class QuotaLimits(TypedDict):
+    """The limits of an account; null where none is set."""
+
+    deployments: int | None
+    cpu_centicores: int | None
+    ram_bytes: int | None
+    disk_bytes: int | None
+    gpus: int | None
+    running_time_s: int | None
+
+
+class QuotaUse(TypedDict):
+    """The resources that count against the limits."""
+
+    deployments: int
+    cpu_centicores: int
+    ram_bytes: int
+    disk_bytes: int
+    gpus: int
+
+
 class QuotaResponse(Message):
     """The limits and the use of one account.
 
@@ -64,12 +86,12 @@ class QuotaResponse(Message):
 
     identity: str = Field(alias="Identity", description="DID of the account; empty: everybody.")
     name: str = Field(alias="Name")
-    limits: dict[str, Any] = Field(alias="Limits", description="The limits that apply; null: no limit.")
-    own: dict[str, Any] = Field(
+    limits: Shaped[QuotaLimits] = Field(alias="Limits", description="The limits that apply; null: no limit.")
+    own: Shaped[QuotaLimits] = Field(
         alias="Own",
         description="The limits set for this account; null: the limit for everybody applies, -1: unlimited.",
     )
-    used: dict[str, Any] = Field(
+    used: Shaped[QuotaUse] = Field(
         alias="Used",
         description="The resources that the unfinished deployments and the volumes of the account use.",
     )
@@ -78,7 +100,7 @@ class QuotaResponse(Message):
 class QuotaListResponse(Message):
     """The limits for everybody, and the quota of each account."""
 
-    everybody: dict[str, Any] = Field(alias="Everybody")
+    everybody: Shaped[QuotaLimits] = Field(alias="Everybody")
     quotas: list[QuotaResponse] = Field(alias="Quotas")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, TypedDict
 
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
@@ -64,6 +64,43 @@ class Observed:
 
 COLUMNS: Final = tuple(one.name for one in fields(Observed))
 TIMES: Final = tuple(name for name in COLUMNS if name.endswith("_at"))
+
+
+class InstanceDocument(TypedDict, total=False):
+    """An `InstanceReport` as JSON. A time that has not come is an empty text."""
+
+    name: str
+    node: str
+    node_lost: bool
+    status: str
+    reason: str
+    detail: str
+    progress: str
+    health: str
+    health_detail: str
+    execution_id: str
+    priv_addr: str
+    exposed: str
+    notes: str
+    notices: str
+    image: str
+    must_leave: str
+    attempt: int
+    health_failures: int
+    early_ends: int
+    exit_code: int | None
+    prepared_at: str
+    started_at: str
+    ended_at: str
+    health_checked_at: str
+    up_at: str
+    round: int
+    wanted: bool
+    given_back: str
+    ports: list[int]
+    host: str
+    in_way: list[str]
+    gap: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,9 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from node.machine.rules.binding import written
+
+if TYPE_CHECKING:  # the command line reads ensembles, and handles would load the libraries for keys
+    from deployments.spec.formats.manifest import AllocationManifest, Manifest, NodeManifest, SubnetManifest
+    from node.actors.rules.handle import HandleDocument
 
 DNS_SUFFIX = ".internal"
 Json = Mapping[str, Any]
@@ -36,7 +40,7 @@ def allocation_manifest(
     id: str,
     type: str,
     node_id: str,
-    handle: Json,
+    handle: HandleDocument,
     dns_name: str,
     status: str,
     priv_addr: str = "",
@@ -44,7 +48,7 @@ def allocation_manifest(
     healthcheck: Json | None = None,
     redundancy_group: str = "",
     is_standby: bool = False,
-) -> dict[str, Any]:
+) -> AllocationManifest:
     """Return one AllocationManifest. `ports`: {public, private, protocol}; `ports` maps public to private.
 
     A public port may serve TCP and UDP at once, so the key of a UDP port is `<public>/udp`. The key of a port on a
@@ -55,7 +59,7 @@ def allocation_manifest(
         "id": id,
         "type": type,
         "node_id": node_id,
-        "handle": dict(handle),
+        "handle": handle.copy(),
         "dns_name": dns_record(dns_name),
         "priv_addr": priv_addr,
         "ports": mapped,
@@ -75,18 +79,18 @@ def node_manifest(
     *,
     id: str,
     peer: str,
-    handle: Json,
+    handle: HandleDocument,
     allocations: Iterable[str],
     pub_address: str = "",
     location: Json | None = None,
     standbys: Iterable[str] = (),
     redundancy_role: str = "primary",
-) -> dict[str, Any]:
+) -> NodeManifest:
     """Return one NodeManifest; `allocations` are manifest keys. The original's key is `pub_addrss` [sic]."""
     return {
         "id": id,
         "peer": peer,
-        "handle": dict(handle),
+        "handle": handle.copy(),
         "pub_addrss": pub_address,
         "location": dict(location or {}),
         "allocations": list(allocations),
@@ -102,7 +106,7 @@ def subnet_manifest(
     peers: Mapping[str, str],
     addresses: Mapping[str, str],
     dns_records: Mapping[str, str],
-) -> dict[str, Any]:
+) -> SubnetManifest:
     """Return the SubnetManifest. `peers` has the peer id for each address in use, `addresses` is by manifest key."""
     return {
         "cidr": str(subnet or ""),
@@ -118,23 +122,23 @@ def subnet_manifest(
 def ensemble_manifest(
     *,
     id: str,
-    orchestrator: Json,
-    allocations: Mapping[str, Json],
-    nodes: Mapping[str, Json],
+    orchestrator: HandleDocument,
+    allocations: Mapping[str, AllocationManifest],
+    nodes: Mapping[str, NodeManifest],
     contracts: Mapping[str, Json] | None = None,
-    subnet: Json | None = None,
+    subnet: SubnetManifest | None = None,
     metadata: Mapping[str, str] | None = None,
-) -> dict[str, Any]:
+) -> Manifest:
     """Return the EnsembleManifest of allocations by manifest key and nodes by id."""
     return {
         "id": id,
-        "orchestrator": dict(orchestrator),
-        "allocations": {key: dict(value) for key, value in allocations.items()},
-        "nodes": {key: dict(value) for key, value in nodes.items()},
+        "orchestrator": orchestrator.copy(),
+        "allocations": {key: value.copy() for key, value in allocations.items()},
+        "nodes": {key: value.copy() for key, value in nodes.items()},
         "contracts": {
             name: {"id": name, "did": spec.get("did", ""), "host": spec.get("host", "")}
             for name, spec in (contracts or {}).items()
         },
-        "subnet": dict(subnet or {}),
+        "subnet": subnet.copy() if subnet else {},
         "metadata": dict(metadata or {}),
     }

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import NamedTuple
 
+from deployments.spec.formats.answers import Doubt
+
 MAX_PROBLEMS = 200  # nobody reads more of them
 # Comparing a misspelt word with a known one is slow. After so many in one document, hints suggest nothing.
 COMPARISONS_MAX = 5_000
@@ -28,9 +30,9 @@ class Problem:
     hint: str = ""
     file: str = ""
 
-    def document(self) -> dict[str, str | int]:
+    def document(self) -> Doubt:
         """Return it as the JSON object that the CLI, the API and the editor show."""
-        found: dict[str, str | int] = {
+        found: Doubt = {
             "path": self.path,
             "line": self.line,
             "column": self.column,

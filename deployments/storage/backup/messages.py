@@ -58,7 +58,7 @@ class VolumeBackupItem(Message):
     node: str = Field(alias="Node", description="Empty if the site no longer knows it.")
     owner_name: str = Field(alias="OwnerName")
     reason: str = Field(alias="Reason", description="schedule, request or change.")
-    size_bytes: int | None = Field(alias="SizeBytes")
+    size_bytes: int | None = Field(None, alias="SizeBytes")
     created_at: str = Field(alias="CreatedAt")
 
 

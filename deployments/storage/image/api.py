@@ -19,6 +19,8 @@ class ImageSerializer(serializers.ModelSerializer[Image]):
     owner = serializers.CharField(source="owner.did", read_only=True, default="")
     team = serializers.CharField(read_only=True, allow_null=True, default="")
 
+    shapes: ClassVar = {"names": list[str]}
+
     class Meta:
         model = Image
         fields = (

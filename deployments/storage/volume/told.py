@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
-from typing import Any
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from deployments.outside import OUTSIDE
 from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.formats.answers import NamedVolume
 from deployments.storage.volume.places import VolumeHomes, names_mounted, places_of
 from deployments.storage.volume.services import is_named
 from node.models import Volume
@@ -39,10 +39,10 @@ class Told:
             return f"volume {self.name} exists already"
         return f"volume {self.name} is new" + (f"; {self.similar} exists already" if self.similar else "")
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> NamedVolume:
         """Return it as a JSON object."""
-        more = {"note": self.note} if self.note else {}
-        return {"name": self.name, "exists": self.exists, "similar": self.similar} | more
+        told: NamedVolume = {"name": self.name, "exists": self.exists, "similar": self.similar}
+        return told | {"note": self.note} if self.note else told
 
 
 def volumes_told(owner: Identity, ensemble: Ensemble, called: str = "") -> list[Told]:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
-
-CONSENT = "/dms/node/deployment/consent"
 
 own_machines_option = click.option(
     "--own-machines", is_flag=True, help="Use only the machines of this site, and none of another owner."
@@ -33,7 +30,7 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
     if team and not choice:
         raise click.UsageError("--team needs on or off")
     path, asked = ("own", {"Only": choice == "on", "Team": team}) if choice else ("get", {})
-    answer = session.call(f"{CONSENT}/{path}", asked)
+    answer = session.call(f"/dms/node/deployment/consent/{path}", asked)
     # The answer lists only the teams that stay.
     freed = (
         f"the work of the team {team} may use the machines of other owners"
@@ -50,13 +47,12 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
 @click.argument("site")
 @click.option("--off", is_flag=True, help="Take it back. What runs there keeps running.")
 def accept_site(session: Session, site: str, off: bool) -> None:
-    """Invoke /dms/node/deployment/consent/accept."""
-    answer = session.call(f"{CONSENT}/accept", {"Site": site, "Accept": not off})
+    answer = session.call("/dms/node/deployment/consent/accept", {"Site": site, "Accept": not off})
     done = f"{site} is {'no longer ' if off else ''}accepted"
     session.show(answer, lambda out: _tell(out, answer, done))
 
 
-def _tell(out: Output, answer: dict[str, Any], done: str) -> None:
+def _tell(out: Output, answer: answers.ConsentResponse, done: str) -> None:
     if done:
         out.line(done)
     if answer["OwnMachinesOnly"]:

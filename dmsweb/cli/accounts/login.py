@@ -44,8 +44,7 @@ def login(session: Session, address: str, browser: bool) -> None:
     SavedLogin(client.url, token).save(session.home)
     name = Client.to(session.home, client.url, token).get("/me/")["name"]
     session.show(
-        {"url": client.url, "name": name},
-        lambda out: out.line(f"logged in to {client.url} as {name}; {DMS} logout ends it"),
+        {"url": client.url, "name": name}, f"logged in to {client.url} as {name}; {DMS} logout ends it"
     )
 
 
@@ -54,7 +53,7 @@ def logout(session: Session) -> None:
     """Revoke the saved API token and delete it. An unreachable site keeps the token until it expires."""
     saved = SavedLogin.load(session.home)
     if saved is None:
-        session.show({"url": ""}, lambda out: out.line("not logged in to another site"))
+        session.show({"url": ""}, "not logged in to another site")
         return
     told = ""
     try:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import sys
 import time
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
 from node.notice.rules.addresses import ADDRESS_MAX
 from node.notice.rules.kinds import Kind
 
-CHANNEL, DELIVERY = "/dms/notice/channel", "/dms/notice/delivery"
 TEST_WAIT_S: Final = 60.0
 LOOK_S: Final = 0.3
 
@@ -42,53 +43,42 @@ kinds_option = click.option(
 @verb("list", help="List your notices, newest first.", group=notice)
 @click.option("--unread", is_flag=True, help="Only those that are not read.")
 @limit_option
-def listing(session: Session, unread: bool, limit: int) -> None:
-    """Invoke /dms/notice/list."""
-    answer = session.call("/dms/notice/list", {"Unread": unread, "Limit": limit})
-
-    def people(out: Output) -> None:
-        rows = [
-            [
-                str(one["ID"]),
-                moment(one["CreatedAt"]),
-                "" if one["Read"] else "new",
-                one["Title"],
-                one["Text"],
-            ]
-            for one in answer["Notices"]
+@says("/dms/notice/list", Unread="unread", Limit="limit")
+def listing(out: Output, answer: answers.NoticeListResponse, unread: bool) -> None:
+    rows = [
+        [
+            str(one["ID"]),
+            moment(one["CreatedAt"]),
+            "" if one["Read"] else "new",
+            one["Title"],
+            one["Text"],
         ]
-        if rows:
-            out.table(table(["id", "at", "", "notice", "more"], rows))
-        out.line(f"{answer['Unread']} unread" if rows else f"no {'unread ' if unread else ''}notices")
-
-    session.show(answer, people)
+        for one in answer["Notices"]
+    ]
+    if rows:
+        out.table(table(["id", "at", "", "notice", "more"], rows))
+    out.line(f"{answer['Unread']} unread" if rows else f"no {'unread ' if unread else ''}notices")
 
 
 @verb("read", help="Mark notices as read; without ids, all of them.", group=notice)
 @click.argument("ids", nargs=-1, type=int, metavar="[ID]..")
-def read(session: Session, ids: tuple[int, ...]) -> None:
-    """Invoke /dms/notice/read."""
-    answer = session.call("/dms/notice/read", {"IDs": list(ids)})
-    session.show(answer, lambda out: out.line(f"{answer['Marked']} marked as read"))
+@says("/dms/notice/read", IDs="ids")
+def read(answer: answers.NoticeReadResponse) -> str:
+    return f"{answer['Marked']} marked as read"
 
 
 @verb("channels", help="List your channels, and the kinds of notices that each takes.", group=notice)
-def channels(session: Session) -> None:
-    """Invoke /dms/notice/channel/list."""
-    answer = session.call(f"{CHANNEL}/list")
-
-    def people(out: Output) -> None:
-        known = answer["Channels"]
-        rows = [[one["Name"], one["Way"], one["Shown"] or "-", one["Lacks"] or "on"] for one in known]
-        out.table(table(["channel", "way", "address", "state"], rows))
-        out.line()
-        rows = [
-            [kind, label, ", ".join(one["Name"] for one in known if kind in one["Kinds"]) or "-"]
-            for kind, label in answer["Kinds"].items()
-        ]
-        out.table(table(["kind", "when", "goes to"], rows))
-
-    session.show(answer, people)
+@says("/dms/notice/channel/list")
+def channels(out: Output, answer: answers.ChannelListResponse) -> None:
+    known = answer["Channels"]
+    rows = [[one["Name"], one["Way"], one["Shown"] or "-", one["Lacks"] or "on"] for one in known]
+    out.table(table(["channel", "way", "address", "state"], rows))
+    out.line()
+    rows = [
+        [kind, label, ", ".join(one["Name"] for one in known if kind in one["Kinds"]) or "-"]
+        for kind, label in answer["Kinds"].items()
+    ]
+    out.table(table(["kind", "when", "goes to"], rows))
 
 
 @verb(
@@ -100,7 +90,6 @@ def channels(session: Session) -> None:
 @click.argument("name")
 @kinds_option
 def add(session: Session, name: str, kinds: list[str] | None) -> None:
-    """Invoke /dms/notice/channel/add."""
     if sys.stdin.isatty():
         address = click.prompt(f"Address of {name}", hide_input=True, err=True)
     else:
@@ -111,7 +100,7 @@ def add(session: Session, name: str, kinds: list[str] | None) -> None:
             "standard input has no address",
             hint=f"echo https://example.org/hook | {DMS} notice add NAME",
         )
-    answer = session.call(f"{CHANNEL}/add", {"Name": name, "SecretURL": address, "Kinds": kinds})
+    answer = session.call("/dms/notice/channel/add", {"Name": name, "SecretURL": address, "Kinds": kinds})
 
     def people(out: Output) -> None:
         out.line(f"{name} is added; {DMS} notice test {name} tries it")
@@ -120,7 +109,7 @@ def add(session: Session, name: str, kinds: list[str] | None) -> None:
     session.show(answer, people)
 
 
-def _secret(out: Output, answer: dict[str, Any]) -> None:
+def _secret(out: Output, answer: answers.ChannelSecretResponse) -> None:
     if answer["Secret"]:
         out.line(f"its signing secret, which is shown only once: {answer['Secret']}")
 
@@ -130,10 +119,9 @@ def _secret(out: Output, answer: dict[str, Any]) -> None:
 @kinds_option
 @click.option("--on/--off", default=None, help="A channel that is off sends nothing.")
 def choose(session: Session, name: str, kinds: list[str] | None, on: bool | None) -> None:
-    """Invoke /dms/notice/channel/set."""
     if kinds is None and on is None:
         raise click.UsageError("give --kinds, --on or --off")
-    answer = session.call(f"{CHANNEL}/set", {"Name": name, "Kinds": kinds, "On": on})
+    answer = session.call("/dms/notice/channel/set", {"Name": name, "Kinds": kinds, "On": on})
 
     def people(out: Output) -> None:
         out.line(f"{name} takes {', '.join(answer['Kinds']) or 'nothing'}")
@@ -145,32 +133,29 @@ def choose(session: Session, name: str, kinds: list[str] | None, on: bool | None
 
 @verb("renew", help="Give a webhook a new signing secret. The former one also signs for a day.", group=notice)
 @click.argument("name")
-def renew(session: Session, name: str) -> None:
-    """Invoke /dms/notice/channel/renew."""
-    answer = session.call(f"{CHANNEL}/renew", {"Name": name})
-    session.show(answer, lambda out: _secret(out, answer))
+@says("/dms/notice/channel/renew", Name="name")
+def renew(out: Output, answer: answers.ChannelSecretResponse) -> None:
+    _secret(out, answer)
 
 
 @verb("remove", help="Remove a channel with its deliveries.", group=notice)
 @click.argument("name")
-def remove(session: Session, name: str) -> None:
-    """Invoke /dms/notice/channel/remove."""
-    answer = session.call(f"{CHANNEL}/remove", {"Name": name})
-    session.show(answer, lambda out: out.line(f"{name} is removed"))
+@says("/dms/notice/channel/remove", Name="name")
+def remove(name: str) -> str:
+    return f"{name} is removed"
 
 
 @verb("test", help="Send a test through a channel, and wait for the outcome.", group=notice)
 @click.argument("name")
 def try_channel(session: Session, name: str) -> None:
-    """Invoke /dms/notice/channel/test."""
-    sent = session.call(f"{CHANNEL}/test", {"Name": name})
+    sent = session.call("/dms/notice/channel/test", {"Name": name})
     until = time.monotonic() + TEST_WAIT_S
     while sent["State"] == "waiting" and time.monotonic() < until:
         time.sleep(LOOK_S)
-        newest = session.call(f"{DELIVERY}/list", {"Name": name})["Deliveries"]
+        newest = session.call("/dms/notice/delivery/list", {"Name": name})["Deliveries"]
         sent = next((one for one in newest if one["ID"] == sent["ID"]), sent)
     said = sent["Answer"] or f"no worker has sent it yet; {DMS} notice log shows the outcome later"
-    session.show(sent, lambda out: out.line(f"{sent['State']}: {said}"))
+    session.show(sent, f"{sent['State']}: {said}")
     if sent["State"] != "delivered":
         session.exit(EXIT_FAILED if sent["State"] == "failed" else EXIT_TIMED_OUT)
 
@@ -178,23 +163,21 @@ def try_channel(session: Session, name: str) -> None:
 @verb("log", help="List the deliveries of all your channels or of one, newest first.", group=notice)
 @click.argument("name", default="")
 @limit_option
-def log(session: Session, name: str, limit: int) -> None:
-    """Invoke /dms/notice/delivery/list."""
-    answer = session.call(f"{DELIVERY}/list", {"Name": name, "Limit": limit})
-    rows = [
-        [
-            *(str(one[member]) for member in ("ID", "Channel", "Title", "State", "Tries", "Answer")),
-            moment(one["DueAt"]) if "DueAt" in one else "-",
-        ]
-        for one in answer["Deliveries"]
-    ]
-    headers = ["id", "channel", "notice", "state", "tries", "answer", "next try"]
-    session.show(answer, lambda out: out.table(table(headers, rows)) if rows else out.line("no deliveries"))
+@lists("/dms/notice/delivery/list", "Deliveries", empty="no deliveries", Name="name", Limit="limit")
+def log(one: answers.DeliveryEntry) -> Cells:
+    return {
+        "id": str(one["ID"]),
+        "channel": one["Channel"],
+        "notice": one["Title"],
+        "state": one["State"],
+        "tries": str(one["Tries"]),
+        "answer": one["Answer"],
+        "next try": moment(one["DueAt"]) if "DueAt" in one else "-",
+    }
 
 
 @verb("again", help="Send a delivery of the log again at once.", group=notice)
 @click.argument("number", type=int, metavar="ID")
-def again(session: Session, number: int) -> None:
-    """Invoke /dms/notice/delivery/again."""
-    answer = session.call(f"{DELIVERY}/again", {"ID": number})
-    session.show(answer, lambda out: out.line(f"it is on its way through {answer['Channel']} again"))
+@says("/dms/notice/delivery/again", ID="number")
+def again(answer: answers.DeliveryEntry) -> str:
+    return f"it is on its way through {answer['Channel']} again"

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import machines
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import is_lacking
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
 from node.capability.rules.money import ABOVE_LIMIT, Money, Unclear
 
-PRICE = "/dms/node/deployment/price"
+PRICE: Final = "/dms/node/deployment/price"
 
 agreed = click.option("--yes", is_flag=True, help="Deploy without a question, whatever it costs.")
 
@@ -27,12 +28,11 @@ agreed = click.option("--yes", is_flag=True, help="Deploy without a question, wh
 )
 @click.argument("amount", metavar="AMOUNT")
 def ask_above(session: Session, amount: str) -> None:
-    """Invoke /dms/node/deployment/price/limit."""
     try:
         limit = Money.parse(amount.strip().upper()).document() if amount.strip() else {}
     except Unclear as fault:
         raise click.UsageError(f"{amount[:80]}: {fault}; write for example '1 EUR'") from None
-    answer = session.call(f"{PRICE}/limit", {"Limit": limit})
+    answer = session.call("/dms/node/deployment/price/limit", {"Limit": limit})
     session.show(answer, lambda out: _tell(out, answer["Limit"]))
 
 
@@ -62,7 +62,8 @@ def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own:
     return bool(why)
 
 
-def call_agreed(session: Session, path: str, payload: Mapping[str, object], *, yes: bool) -> dict[str, Any]:
+@answers.of_helper
+def call_agreed(session: Session, path: str, payload: Mapping[str, object], *, yes: bool) -> object:
     """Invoke a behavior that deploys something. If the site refuses because of the price, ask and invoke it again."""
     try:
         return session.call(path, payload)

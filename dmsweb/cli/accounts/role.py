@@ -13,7 +13,6 @@ role = verbs("role", help="Manage roles: named sets of capabilities for accounts
 
 @verb("list", help="List the roles with their capabilities.", group=role)
 def listing(session: Session) -> None:
-    """Invoke /dms/role/list."""
     answer = ask(session, "/dms/role/list", {})
     rows = [[item["Name"], str(item["Holders"]), " ".join(item["Capabilities"])] for item in answer["Roles"]]
     session.show(answer, lambda out: out.table(table(["role", "accounts", "capabilities"], rows)))
@@ -28,18 +27,13 @@ def listing(session: Session) -> None:
 @click.argument("paths", nargs=-1, required=True, metavar="PATH...")
 @click.option("--title", help="A sentence that says what the role is for; default: the one that it has.")
 def add(session: Session, name: str, paths: tuple[str, ...], title: str | None) -> None:
-    """Invoke /dms/role/set."""
     titled = {} if title is None else {"Title": title}
     answer = ask(session, "/dms/role/set", {"Name": name, "Capabilities": list(paths), **titled})
-    session.show(
-        answer,
-        lambda out: out.line(f"the role {name} has the capabilities {' '.join(answer['Capabilities'])}"),
-    )
+    session.show(answer, f"the role {name} has the capabilities {' '.join(answer['Capabilities'])}")
 
 
 @verb("remove", help="Remove a role that no account has.", group=role)
 @click.argument("name")
 def remove(session: Session, name: str) -> None:
-    """Invoke /dms/role/remove."""
     ask(session, "/dms/role/remove", {"Name": name})
-    session.show({"name": name, "removed": True}, lambda out: out.line(f"removed the role {name}"))
+    session.show({"name": name, "removed": True}, f"removed the role {name}")

@@ -14,7 +14,6 @@ team = verbs("team", help="Manage organisations, their teams and members.")
 
 @verb("list", help="List the organisations with their teams and members.", group=team)
 def listing(session: Session) -> None:
-    """Invoke /dms/team/list."""
     answer = ask(session, "/dms/team/list", {})
 
     def people(out: Output) -> None:
@@ -31,9 +30,9 @@ def listing(session: Session) -> None:
                 out.line(
                     f"{name} asks to join {one['Name']}: {DMS} team member {one['Name']} {name} member, or --out"
                 )
-        for one in answer.get("Open", ()):
-            asked = "you have asked to join it" if one["Asked"] else f"{DMS} team join {one['Name']}"
-            out.line(f"{one['Name']} is open: {asked}")
+        for other in answer.get("Open", ()):
+            asked = "you have asked to join it" if other["Asked"] else f"{DMS} team join {other['Name']}"
+            out.line(f"{other['Name']} is open: {asked}")
 
     session.show(answer, people)
 
@@ -43,7 +42,7 @@ def listing(session: Session) -> None:
 def add(session: Session, name: str) -> None:
     """Invoke /dms/organisation/new or /dms/team/new."""
     ask(session, "/dms/team/new" if "/" in name else "/dms/organisation/new", {"Name": name})
-    session.show({"name": name}, lambda out: out.line(f"created {name}"))
+    session.show({"name": name}, f"created {name}")
 
 
 @verb("remove", help="Remove a team, or an organisation with its teams; deployments stay.", group=team)
@@ -51,7 +50,7 @@ def add(session: Session, name: str) -> None:
 def remove(session: Session, name: str) -> None:
     """Invoke /dms/organisation/remove or /dms/team/remove."""
     ask(session, "/dms/team/remove" if "/" in name else "/dms/organisation/remove", {"Name": name})
-    session.show({"name": name, "removed": True}, lambda out: out.line(f"removed {name}"))
+    session.show({"name": name, "removed": True}, f"removed {name}")
 
 
 @verb(
@@ -72,9 +71,7 @@ def member(session: Session, name: str, user: str, place: str, leaves: bool) -> 
     else:
         ask(session, "/dms/organisation/member", {"Organisation": name, "User": user, "Level": place})
     shown = {"name": name, "user": user, "place": place}
-    session.show(
-        shown, lambda out: out.line(f"{user} {'is ' + place + ' in' if place else 'has left'} {name}")
-    )
+    session.show(shown, f"{user} {'is ' + place + ' in' if place else 'has left'} {name}")
 
 
 @verb(
@@ -83,11 +80,10 @@ def member(session: Session, name: str, user: str, place: str, leaves: bool) -> 
 @click.argument("name")
 @click.option("--close", "closes", is_flag=True, help="Only owners and admins add people.")
 def opening(session: Session, name: str, closes: bool) -> None:
-    """Invoke /dms/organisation/open."""
     ask(session, "/dms/organisation/open", {"Name": name, "Open": not closes})
     session.show(
         {"name": name, "open": not closes},
-        lambda out: out.line(f"{name} is {'closed' if closes else 'open: people may ask to join'}"),
+        f"{name} is {'closed' if closes else 'open: people may ask to join'}",
     )
 
 
@@ -95,7 +91,6 @@ def opening(session: Session, name: str, closes: bool) -> None:
 @click.argument("name")
 @click.option("--withdraw", is_flag=True, help="Withdraw the request.")
 def join(session: Session, name: str, withdraw: bool) -> None:
-    """Invoke /dms/organisation/join."""
     ask(session, "/dms/organisation/join", {"Name": name, "Withdraw": withdraw})
     told = f"withdrew the request to join {name}" if withdraw else f"asked to join {name}"
-    session.show({"name": name, "asked": not withdraw}, lambda out: out.line(told))
+    session.show({"name": name, "asked": not withdraw}, told)

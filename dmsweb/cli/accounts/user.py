@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
@@ -18,6 +18,7 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
 from dmsweb.cli.common.ways import told
@@ -58,7 +59,7 @@ def add(session: Session, name: str, admin: bool, role: str, password: bool) -> 
         "role": made["Role"],
         "login_url": link,
     }
-    session.show(answer, lambda out: out.line(f"{name} may log in once with {link}"))
+    session.show(answer, f"{name} may log in once with {link}")
 
 
 def _add_there(session: Session, name: str, *, role: str, password: bool) -> None:
@@ -67,14 +68,14 @@ def _add_there(session: Session, name: str, *, role: str, password: bool) -> Non
     made = ask(session, "/dms/user/add", {"Name": name, "Role": role})
     answer = {"name": name, "did": made["DID"], "admin": made["Admin"], "role": made["Role"]}
     hint = f"`{DMS} user login-link {name}` on its machine prints a login link"
-    session.show(answer, lambda out: out.line(f"created {name} at {session.url}; {hint}"))
+    session.show(answer, f"created {name} at {session.url}; {hint}")
 
 
 @verb("list", help="List the accounts.", group=user)
 def listing(session: Session) -> None:
     found = ask(session, "/dms/user/list", {})["Users"]
     items = [{NAMES.get(key, key.lower()): value for key, value in item.items()} for item in found]
-    rows = [[item["name"], item["role"], "" if item["active"] else "disabled", item["did"]] for item in items]
+    rows = [[one["Name"], one["Role"], "" if one["Active"] else "disabled", one["DID"]] for one in found]
     session.show(
         {"items": items, "total": len(items)}, lambda out: out.table(table(["name", "role", "", "did"], rows))
     )
@@ -84,7 +85,6 @@ def listing(session: Session) -> None:
 @click.argument("name")
 @click.argument("role", default="")
 def role_(session: Session, name: str, role: str) -> None:
-    """Invoke /dms/user/role."""
     answer = ask(session, "/dms/user/role", {"Name": name, "Role": role})
     shown = {"name": name, "role": answer["Role"], "admin": answer["Admin"], "did": answer["DID"]}
     ways = answer.get("Ways", [])
@@ -105,7 +105,6 @@ def role_(session: Session, name: str, role: str) -> None:
 )
 @click.option("--team", default="", metavar="ORG/TEAM", help="Team that the person joins, too.")
 def invite(session: Session, role: str, name: str, days: float | None, team: str) -> None:
-    """Invoke /dms/user/invite."""
     from node.site.rules import invitation_warnings
 
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
@@ -114,7 +113,7 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
     if link.startswith("/"):
         link = f"{session.url.rstrip('/')}{link}" if session.url else _link(session, link)
     shown = {"link": link, "role": answer["Role"], "expires_at": answer["ExpiresAt"], "id": answer["ID"]}
-    session.show(shown, lambda out: out.line(link))
+    session.show(shown, link)
     for text in invitation_warnings([link]):
         session.output.log(f"note: {text}")
 
@@ -129,7 +128,7 @@ def login_link(session: Session, name: str) -> None:
     services = accounts(session)
     name = name or services.administrator_name(ADMIN)
     link = _login_link(session, services, name)
-    session.show({"name": name, "login_url": link}, lambda out: out.line(link))
+    session.show({"name": name, "login_url": link}, link)
 
 
 def _login_link(session: Session, services: ModuleType, name: str) -> str:
@@ -157,7 +156,6 @@ def _login_link(session: Session, services: ModuleType, name: str) -> str:
 def token(
     session: Session, name: str, label: str, paths: tuple[str, ...], days: float | None, deployment: str
 ) -> None:
-    """Invoke /dms/token/new."""
     payload = {"User": name, "Name": label, "Capabilities": list(paths), "Deployment": deployment}
     answer = ask(session, "/dms/token/new", payload | ({} if days is None else {"Days": days}))
     text = answer["Token"]
@@ -168,7 +166,7 @@ def token(
         "deployment": answer["Deployment"],
         "expires_at": answer["ExpiresAt"],
     }
-    session.show(shown, lambda out: out.line(text))
+    session.show(shown, text)
 
 
 @verb(
@@ -179,30 +177,25 @@ def token(
 @click.argument("name")
 @click.argument("machine_user")
 def machine_user(session: Session, name: str, machine_user: str) -> None:
-    """Invoke /dms/user/machine."""
     ask(session, "/dms/user/machine", {"Name": name, "MachineUser": machine_user})
     text = f"containers of {name} write to folders of the machine as " + (
         machine_user or "the user of their image"
     )
-    session.show({"name": name, "machine_user": machine_user}, lambda out: out.line(text))
+    session.show({"name": name, "machine_user": machine_user}, text)
 
 
 @verb("disable", help="Disable an account at once; its deployments and volumes stay.", group=user)
 @click.argument("name")
 def disable(session: Session, name: str) -> None:
-    """Invoke /dms/user/disable."""
     ask(session, "/dms/user/disable", {"Name": name})
-    session.show(
-        {"name": name, "active": False}, lambda out: out.line(f"{name} is disabled and cannot log in")
-    )
+    session.show({"name": name, "active": False}, f"{name} is disabled and cannot log in")
 
 
 @verb("enable", help="Enable a disabled account again.", group=user)
 @click.argument("name")
 def enable(session: Session, name: str) -> None:
-    """Invoke /dms/user/enable."""
     ask(session, "/dms/user/enable", {"Name": name})
-    session.show({"name": name, "active": True}, lambda out: out.line(f"{name} is enabled and may log in"))
+    session.show({"name": name, "active": True}, f"{name} is enabled and may log in")
 
 
 @verb("password", help="Change the password of an account.", group=user)
@@ -212,7 +205,7 @@ def password(session: Session, name: str) -> None:
     services = accounts(session)
     services.password_set(services.user_get(name), _password())
     note("/dms/user/password", {"Name": name})
-    session.show({"name": name, "changed": True}, lambda out: out.line(f"the password of {name} is changed"))
+    session.show({"name": name, "changed": True}, f"the password of {name} is changed")
 
 
 LIMITS = (
@@ -246,26 +239,31 @@ def quota(session: Session, name: str, **limits: str | None) -> None:
     names = {member.lower().replace("runningtimeseconds", "running_time"): member for member, *_ in LIMITS}
     payload: dict[str, object] = {names[key]: value for key, value in limits.items() if value is not None}
     if not payload and not name:
-        answer = session.call("/dms/node/quota/list", {})
-        everybody = {"Name": "everybody", "Limits": answer["Everybody"], "Used": {}}
-        session.show(answer, lambda out: _quota_table(out, [everybody, *answer["Quotas"]]))
+        listed = session.call("/dms/node/quota/list", {})
+        everybody = _quota_row("everybody", listed["Everybody"], {})
+        session.show(listed, lambda out: _quota_table(out, listed["Quotas"], everybody))
         return
     path = "/dms/node/quota/set" if payload else "/dms/node/quota/get"
     answer = session.call(path, payload | {"Identity": name})
     session.show(answer, lambda out: _quota_table(out, [answer]))
 
 
-def _quota_table(out: Output, quotas: list[dict[str, Any]]) -> None:
-    def cell(item: dict[str, Any], field: str, scale: int, unit: str) -> str:
-        limit, used = item["Limits"].get(field), item["Used"].get(field)
+def _quota_table(out: Output, quotas: Iterable[answers.QuotaResponse], *first: list[str]) -> None:
+    rows = [_quota_row(one["Name"], one["Limits"], one["Used"]) for one in quotas]
+    out.table(table(["", "deployments", "cores", "memory", "disk", "gpus", "running time"], [*first, *rows]))
+
+
+def _quota_row(name: str, limits: Mapping[str, Any], use: Mapping[str, Any]) -> list[str]:
+    def cell(field: str, scale: int, unit: str) -> str:
+        limit, used = limits.get(field), use.get(field)
         text = "no limit" if limit is None else f"{limit / scale:g}{unit}"
-        return text if used is None or item["Name"] == "everybody" else f"{used / scale:g} of {text}"
+        return text if used is None or name == "everybody" else f"{used / scale:g} of {text}"
 
-    rows = [[item["Name"], *(cell(item, *limit[1:]) for limit in LIMITS)] for item in quotas]
-    out.table(table(["", "deployments", "cores", "memory", "disk", "gpus", "running time"], rows))
+    return [name, *(cell(*limit[1:]) for limit in LIMITS)]
 
 
-def ask(session: Session, path: str, payload: Mapping[str, object]) -> dict[str, Any]:
+@answers.of_helper
+def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
     """Invoke a behavior and return its response.
 
     With --url, the call goes to that site with the given token. Otherwise it runs in this process with the identity of

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs import frames
-from dmsweb.cli.array.reading import Item
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.session import Session
@@ -51,7 +51,7 @@ class Folders:
         self._results = results
         self._seen: dict[int, str] = {}
 
-    def bring(self, task: Item) -> None:
+    def bring(self, task: answers.TaskView) -> None:
         """Bring the last try of an ended task, unless it is here. Raise Refusal if the folder cannot be written."""
         index, key = int(task["Index"]), task["Deployment"]
         if not key or self._seen.get(index) == key:
@@ -67,7 +67,7 @@ class Folders:
                 "folder_unwritable", f"{place}: {fault.strerror}", hint="choose another folder with --into"
             ) from None
 
-    def _replace(self, place: Path, task: Item) -> None:
+    def _replace(self, place: Path, task: answers.TaskView) -> None:
         new = place.with_name(f".{place.name}.new")
         shutil.rmtree(new, ignore_errors=True)
         new.mkdir(parents=True)
@@ -80,7 +80,7 @@ class Folders:
         new.rename(place)
         (self.lacking.discard if whole else self.lacking.add)(task["Index"])
 
-    def _allocation(self, task: Item, key: str, folder: Path) -> bool:
+    def _allocation(self, task: answers.TaskView, key: str, folder: Path) -> bool:
         """Bring the log and the results of one allocation; return whether the site keeps nothing more of it."""
         name = key.rpartition(".")[2]
         if len(self._results) > 1:
@@ -103,7 +103,7 @@ class Folders:
         return whole and (came or (task["State"] != "done" and results.settled()))
 
 
-def _record_in(place: Path) -> Item:
+def _record_in(place: Path) -> dict[str, Any]:
     try:
         found = json.loads((place / RECORD).read_bytes())
     except (FileNotFoundError, ValueError):

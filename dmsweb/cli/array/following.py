@@ -6,6 +6,7 @@ import os
 import shlex
 import sys
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -15,7 +16,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.array.folders import Folders
 from dmsweb.cli.array.options import Asked
-from dmsweb.cli.array.reading import ARRAY, Item, info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.array.reading import info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, Output, clean
 from dmsweb.cli.common.progress import ERASE, SAY_EVERY_S
 from dmsweb.cli.common.session import Session
@@ -27,28 +29,31 @@ UNENDED: Final = ("waiting", "queued", "running")
 FAILED_SHOWN: Final = 5
 
 
-def array_submit(session: Session, payload: Item, asked: Asked, *, yes: bool) -> Item:
+def array_submit(
+    session: Session, payload: Mapping[str, object], asked: Asked, *, yes: bool
+) -> answers.ArrayView:
     """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
     members = {**{name: value for name, value in payload.items() if name != "Queue"}, **asked.members}
-    array: Item = call_agreed(session, f"{ARRAY}/new", members, yes=yes)["Array"]
-    return array
+    return call_agreed(session, "/dms/node/deployment/array/new", members, yes=yes)["Array"]
 
 
-def tell_submitted(session: Session, array: Item) -> None:
+def tell_submitted(session: Session, array: answers.ArrayView) -> None:
     """Print the id of an array for which nobody waits."""
-    session.show(array, lambda out: out.line(array["ID"]))
+    session.show(array, array["ID"])
     if not session.json:
         session.output.log(
             f"{array['Name']} has {array['Total']:,} tasks; {DMS} array wait {array['ID'][:8]} --into FOLDER follows it"
         )
 
 
-def default_folder(array: Item) -> Path:
+def default_folder(array: answers.ArrayView) -> Path:
     """Return the folder for the logs and results of an array if nobody names one."""
     return Path(f"array-{Path(array['ID'][:8]).name}")
 
 
-def run_array(session: Session, array: Item, asked: Asked, *, timeout_s: float | None, remove: bool) -> int:
+def run_array(
+    session: Session, array: answers.ArrayView, asked: Asked, *, timeout_s: float | None, remove: bool
+) -> int:
     """Follow a new array as `run` follows a command: Ctrl-C and the timeout cancel it. Return the exit code."""
     follower = Follower(session, array["ID"], asked.into or default_folder(array))
     try:
@@ -58,14 +63,14 @@ def run_array(session: Session, array: Item, asked: Asked, *, timeout_s: float |
     if code in (EXIT_INTERRUPTED, EXIT_TIMED_OUT):
         session.output.log("cancelling the array; press Ctrl-C to return without waiting")
         try:
-            session.call(f"{ARRAY}/cancel", {"ID": array["ID"]})
+            session.call("/dms/node/deployment/array/cancel", {"ID": array["ID"]})
         except Refusal as refusal:
             if refusal.code != "array_not_running":
                 raise
         follower.to_the_end(None)
     if remove and code == EXIT_DONE:
         os.sync()  # the site's copy is deleted next
-        session.call(f"{ARRAY}/delete", {"ID": array["ID"]})
+        session.call("/dms/node/deployment/array/delete", {"ID": array["ID"]})
     return code
 
 
@@ -105,10 +110,10 @@ class Follower:
             return EXIT_TIMED_OUT
         return EXIT_DONE if self.tell(array) and array["State"] == "completed" else EXIT_FAILED
 
-    def look(self, *, watching: bool = False) -> Item:
+    def look(self, *, watching: bool = False) -> answers.ArrayView:
         """Return the array as it is now, and bring the tasks that have ended since the last look."""
         answer = info(self.session, self.key, States=UNENDED, Limit=1, Watching=watching)
-        array: Item = answer["Array"]
+        array = answer["Array"]
         self.key = array["ID"]  # a name may mean a newer array later
         ended = array["Done"] + array["Failed"] + array["Cancelled"]
         if self.into is None or (ended == self._ended and array["State"] == "running"):
@@ -122,7 +127,7 @@ class Follower:
         self._first = answer["Tasks"][0]["Index"] if answer["Tasks"] else 0
         return array
 
-    def _say(self, array: Item) -> None:
+    def _say(self, array: answers.ArrayView) -> None:
         text, live = progress_of(array), sys.stderr.isatty()
         if live:
             sys.stderr.write(ERASE)
@@ -136,7 +141,7 @@ class Follower:
             self._said, self._said_at = text, time.monotonic()
             self.session.output.log(f"array {self.key[:8]}: {text}")
 
-    def tell(self, array: Item) -> bool:
+    def tell(self, array: answers.ArrayView) -> bool:
         """Print how the array stands; return whether everything that was to come into the folder has come."""
         failed = info(self.session, self.key, States=["failed"], Limit=FAILED_SHOWN)["Tasks"]
         lacking = sorted(self._folders.lacking) if self._folders else []

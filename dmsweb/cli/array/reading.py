@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from deployments.lifecycle.array.rules.words import progress
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Table, table
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.session import Session
 
-Item = dict[str, Any]
-ARRAY: Final = "/dms/node/deployment/array"
 LIST: Final = "/dms/node/deployment/list/arrays"
 INFO: Final = "/dms/node/deployment/info/array"
 PAGE: Final = 1_000
 
 
-def info(session: Session, key: str, **asked: Any) -> Item:
+def info(session: Session, key: str, **asked: object) -> answers.ArrayInfoResponse:
     """Return an array with some of its tasks, also across a restart of the site."""
-    return patiently(partial(session.call, INFO, {"ID": key, **asked}))
+    return patiently(lambda: session.call(INFO, {"ID": key, **asked}))
 
 
-def tasks_of(session: Session, key: str, states: Sequence[str] = (), first: int = 0) -> Iterator[Item]:
+def tasks_of(
+    session: Session, key: str, states: Sequence[str] = (), first: int = 0
+) -> Iterator[answers.TaskView]:
     """Yield the tasks in these states, or all, from the index `first` on."""
     while True:
         page = info(session, key, States=list(states), First=first, Limit=PAGE)["Tasks"]
@@ -34,13 +34,13 @@ def tasks_of(session: Session, key: str, states: Sequence[str] = (), first: int 
         first = page[-1]["Index"] + 1
 
 
-def progress_of(array: Item) -> str:
+def progress_of(array: answers.ArrayView) -> str:
     """Return the numbers of an array's tasks in words."""
-    others = {state.lower(): array[state] for state in ("Failed", "Cancelled", "Running", "Waiting")}
-    return progress(array["Total"], done=array["Done"], **others)
+    ended = {"done": array["Done"], "failed": array["Failed"], "cancelled": array["Cancelled"]}
+    return progress(array["Total"], running=array["Running"], waiting=array["Waiting"], **ended)
 
 
-def arrays_table(arrays: Sequence[Item]) -> Table:
+def arrays_table(arrays: Sequence[answers.ArrayView]) -> Table:
     """Return a line for each array."""
     rows = [
         [
@@ -57,7 +57,7 @@ def arrays_table(arrays: Sequence[Item]) -> Table:
     return table(("array", "name", "state", "owner", "tasks", "age", "note"), rows)
 
 
-def tasks_table(tasks: Sequence[Item]) -> Table:
+def tasks_table(tasks: Sequence[answers.TaskView]) -> Table:
     """Return a line for each task."""
     rows = [
         [str(one["Index"]), one["State"], str(one["Tries"]), one["Machine"], one["Line"], one["Reason"]]

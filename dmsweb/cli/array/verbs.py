@@ -12,11 +12,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TaskState
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.array.following import Follower, default_folder
-from dmsweb.cli.array.reading import ARRAY, LIST, arrays_table, info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.array.reading import LIST, arrays_table, info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.command_line import invoke
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import says
 
 # Each deployment of a task leaves a tombstone, and there may be 100,000.
 DELETE_S = 600.0
@@ -35,14 +37,8 @@ into = click.option(
 def listing(session: Session) -> None:
     """Invoke /dms/node/deployment/list/arrays."""
     answer = session.whole(LIST, "Arrays")
-
-    def people(out: Output) -> None:
-        if answer["Arrays"]:
-            out.listing(arrays_table(answer["Arrays"]))
-        else:
-            out.line(f"no arrays; {DMS} run --array 0-9 IMAGE makes one")
-
-    session.show(answer, people)
+    empty = f"no arrays; {DMS} run --array 0-9 IMAGE makes one"
+    session.show(answer, lambda out: out.listing(arrays_table(answer["Arrays"]), empty=empty))
 
 
 @verb("show", help="Show the progress of an array, and its tasks.", group=array)
@@ -125,12 +121,11 @@ def fetch(session: Session, name: str, into: Path | None) -> None:
 @click.option("--wait", "waits", is_flag=True, help="Wait for the end of the array.")
 @agreed
 def retry(session: Session, name: str, into: Path | None, waits: bool, yes: bool) -> None:
-    """Invoke /dms/node/deployment/array/retry."""
-    answer = call_agreed(session, f"{ARRAY}/retry", {"ID": name}, yes=yes)
+    answer = call_agreed(session, "/dms/node/deployment/array/retry", {"ID": name}, yes=yes)
     found = answer["Array"]
     said = f"{found['Name']}: {answer['Again']:,} to run again; {progress_of(found)}"
     if not (waits or into):
-        session.show(answer, lambda out: out.line(said))
+        session.show(answer, said)
         return
     session.output.log(said)
     session.exit(Follower(session, found["ID"], into).to_the_end(None))
@@ -140,16 +135,13 @@ def retry(session: Session, name: str, into: Path | None, waits: bool, yes: bool
     "cancel", help="Cancel the tasks that wait, and stop those that run. Logs and results stay.", group=array
 )
 @named
-def cancel(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/array/cancel."""
-    answer = session.call(f"{ARRAY}/cancel", {"ID": name})
-    found = answer["Array"]
-    session.show(answer, lambda out: out.line(f"{found['Name']} is being cancelled: {progress_of(found)}"))
+@says("/dms/node/deployment/array/cancel", ID="name")
+def cancel(answer: answers.ArrayResponse) -> str:
+    return f"{answer['Array']['Name']} is being cancelled: {progress_of(answer['Array'])}"
 
 
 @verb("delete", help="Delete an ended array with the logs and results that the site keeps.", group=array)
 @named
 def delete(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/array/delete."""
-    answer = session.call(f"{ARRAY}/delete", {"ID": name}, timeout_s=DELETE_S)
-    session.show(answer, lambda out: out.line(f"{answer['Array']['Name']} is deleted"))
+    answer = session.call("/dms/node/deployment/array/delete", {"ID": name}, timeout_s=DELETE_S)
+    session.show(answer, f"{answer['Array']['Name']} is deleted")

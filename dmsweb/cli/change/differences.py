@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
 
+from dmsweb.cli.common import answers
 from dmsweb.cli.deployment.show import sentence
 
 SIGNS = {"stays": "=", "changes": "~", "comes": "+", "goes": "-"}
 REASONS_SHOWN = 10
 
 
-def difference_lines(difference: Mapping[str, Any]) -> Iterator[str]:
+def difference_lines(difference: answers.Difference) -> Iterator[str]:
     """Yield a line for each allocation that differs, with its causes below it, and one for all that stay."""
     untouched = []
     for one in difference["allocations"]:
@@ -27,7 +27,7 @@ def difference_lines(difference: Mapping[str, Any]) -> Iterator[str]:
     yield from (f"~ {_member(one)}" for one in difference["others"])
 
 
-def _member(member: Mapping[str, str]) -> str:
+def _member(member: answers.Member) -> str:
     path, before, after = member["path"], member.get("before"), member.get("after")
     if before is None or after is None:
         return f"{path}: {'added' if before is None else 'removed'}, {_value(after or before or '')}"
@@ -39,7 +39,7 @@ def _value(text: str) -> str:
     return text or '""'
 
 
-def plan_lines(plan: Mapping[str, Any]) -> Iterator[str]:
+def plan_lines(plan: answers.ChangePlanResponse) -> Iterator[str]:
     """Yield what a change would do and meet."""
     if not (base := plan.get("Base")):
         yield f"{plan['Name']} is new"

@@ -6,23 +6,23 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import wraps
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import GOING_BACK, UPDATE_ENDED, Status, UpdateState
-from deployments.spec.formats.answers import DeploymentRow, UpdateRow
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.differences import plan_lines
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds, confirm
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import next_step
-from dmsweb.cli.deployment.waiting import Steps, last_lines, rest, tell_end
+from dmsweb.cli.deployment.waiting import Steps, events_so_far, rest, tell_end, tell_log_end
 
-UPDATE = "/dms/node/deployment/update"
+UPDATE: Final = "/dms/node/deployment/update"
 LEAVING_S = 30.0
 AT_REST = UPDATE_ENDED | {UpdateState.PAUSED, UpdateState.HALTED}
 
@@ -81,19 +81,19 @@ def change_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return gathered
 
 
-def tell_plan(session: Session, plan: Mapping[str, Any], how: How) -> None:
+def tell_plan(session: Session, plan: answers.ChangePlanResponse, how: How) -> None:
     """Print the plan of a change. It is the result of a dry run, which ends here."""
     if not how.dry_run:
         session.output.log("\n".join(plan_lines(plan)))
         if plan.get("SecondWriter") and not how.yes:
             confirm("Let the copies write to one volume?", code="second_writer")
         return
-    session.show(plan, lambda out: out.line("\n".join(plan_lines(plan))))
+    session.show(plan, "\n".join(plan_lines(plan)))
     session.exit(0 if plan["Fits"] else EXIT_FAILED)
 
 
 def carry_out(
-    session: Session, path: str, payload: Mapping[str, object], plan: Mapping[str, Any], how: How
+    session: Session, path: str, payload: Mapping[str, object], plan: answers.ChangePlanResponse, how: How
 ) -> None:
     """Invoke a behavior that makes a version, against the version of its plan, and say how it goes on."""
     asked = {"Note": how.note, "Canary": how.canary, "BaseVersion": plan["Base"]["number"], **payload}
@@ -102,25 +102,16 @@ def carry_out(
     idle = not plan["Changed"] and plan["Base"]["state"] != "ended"
     # The timeline so far is not that of this change.
     told = events_so_far(session, plan["ID"]) if how.wait else 0
-    answer = (
-        {"ID": plan["ID"], "Version": plan["Base"]["number"], "Changed": False}
-        if idle and "Machines" not in payload
-        else call_agreed(session, path, asked, yes=how.yes)
-    )
-    result = {"id": answer["ID"], "version": answer["Version"], "changed": answer["Changed"]}
-    result |= {"difference": plan["Difference"]}
+    key, version, changed = plan["ID"], plan["Base"]["number"], False
+    if not idle or "Machines" in payload:
+        answer: answers.UpdateResponse = call_agreed(session, path, asked, yes=how.yes)
+        key, version, changed = answer["ID"], answer["Version"], answer["Changed"]
+    result = {"id": key, "version": version, "changed": changed, "difference": plan["Difference"]}
     if how.wait:
         follow(session, result, how.timeout, told)
         return
-    progress = "" if idle else f"\n{DMS} show {answer['ID'][:8]} shows its progress"
-    session.show(
-        result, lambda out: out.line(f"{plan['Name']}  version {answer['Version']}\n{answer['ID']}{progress}")
-    )
-
-
-def events_so_far(session: Session, deployment_id: str) -> int:
-    """Return the length of a deployment's timeline."""
-    return int(session.get(f"/deployments/{deployment_id}/events/", limit=1)["total"])
+    progress = "" if idle else f"\n{DMS} show {key[:8]} shows its progress"
+    session.show(result, f"{plan['Name']}  version {version}\n{key}{progress}")
 
 
 def follow(session: Session, result: dict[str, Any], timeout: float, told: int) -> None:
@@ -158,7 +149,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
         session.exit(EXIT_FAILED)
 
 
-def _wait(session: Session, key: str, update: UpdateRow, timeout: float, told: int) -> UpdateRow:
+def _wait(session: Session, key: str, update: answers.Update, timeout: float, told: int) -> answers.Update:
     """Show the steps of an update until it has ended or paused, or the time is over; return it as last seen."""
     steps, began = Steps(session, key, told), time.monotonic()
     while update["state"] not in AT_REST and time.monotonic() < began + timeout:
@@ -169,7 +160,7 @@ def _wait(session: Session, key: str, update: UpdateRow, timeout: float, told: i
     return update
 
 
-def _deployment(session: Session, key: str, patience_s: float) -> DeploymentRow:
+def _deployment(session: Session, key: str, patience_s: float) -> answers.DeploymentDetail:
     """Return a deployment once its retired instances have ended. Their logs are complete only then."""
     began = time.monotonic()
     while True:
@@ -183,18 +174,17 @@ def _deployment(session: Session, key: str, patience_s: float) -> DeploymentRow:
         rest(began)
 
 
-def _update(session: Session, key: str, number: int) -> UpdateRow | None:
+def _update(session: Session, key: str, number: int) -> answers.Update | None:
     """Return the update to a version; None if it has none."""
     found = session.get("/versions/", deployment=key, number=number)["items"]
     if not found:
         raise Refusal(
             "not_found", f"version {number} of {key[:8]} is deleted, or no longer shared", status=404
         )
-    update: UpdateRow | None = found[0]["update"]
-    return update
+    return found[0]["update"]
 
 
-def _words(update: UpdateRow, short: str) -> str:
+def _words(update: answers.Update, short: str) -> str:
     """Return how an update stands."""
     version, reason = f"version {update['version']}", update["reason"]
     back = f"{DMS} cancel {short} goes back"
@@ -219,5 +209,4 @@ def _words(update: UpdateRow, short: str) -> str:
 def tell_failed(session: Session, instance: str) -> None:
     """Print the last lines of the log of the instance that did not get ready."""
     if instance:
-        node, _, name = instance.partition("_")[2].partition(".")
-        last_lines(session, {"unwell": [{"id": instance, "ensemble_node": node, "name": name}]})
+        tell_log_end(session, instance, instance.partition("_")[2].partition(".")[2])

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.change.following import UPDATE
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.deployment.project import deployment_argument, meant
 from node.pages.rules.states import word_of
-
-HOOK = f"{UPDATE}/hook"
 
 hook = verbs("hook", help="Apply a deployment again when GitHub, GitLab or curl calls a secret address.")
 pull_option = click.option(
@@ -50,7 +45,7 @@ def _set(session: Session, how: str, deployment: str, pull: bool | None, workflo
     asked = {"ID": meant(session, deployment), "Pull": pull} | (
         {} if workflow is None else {"Workflow": workflow}
     )
-    answer = session.call(f"{HOOK}/{how}", asked)
+    answer: answers.HookAddress = session.call(f"/dms/node/deployment/update/hook/{how}", asked)
     address = (answer["Site"] or session.client.url.rstrip("/")) + answer["Path"]
 
     def people(out: Output) -> None:
@@ -66,18 +61,15 @@ def _set(session: Session, how: str, deployment: str, pull: bool | None, workflo
 @deployment_argument
 @click.option("--limit", type=click.IntRange(min=1), default=20, help="So many calls, the newest first.")
 def show(session: Session, deployment: str, limit: int) -> None:
-    """Invoke /dms/node/deployment/update/hook/info."""
-    answer = session.call(f"{HOOK}/info", {"ID": meant(session, deployment)})
+    answer = session.call("/dms/node/deployment/update/hook/info", {"ID": meant(session, deployment)})
 
     def people(out: Output) -> None:
         if not answer.get("Hook"):
             out.line(f"{answer['Name']} has no hook; {DMS} hook new {answer['ID'][:8]} creates one")
             return
         out.line("\n".join(_facts(answer)))
-        if rows := [_row(call) for call in answer["Hook"]["Calls"][:limit]]:
-            out.table(table(["when", "event", "state", "version", "reason"], rows))
-        else:
-            out.line("Nobody has called it yet.")
+        rows = [_row(call) for call in answer["Hook"]["Calls"][:limit]]
+        out.table(table(["when", "event", "state", "version", "reason"], rows), "Nobody has called it yet.")
 
     session.show(answer, people)
 
@@ -85,12 +77,11 @@ def show(session: Session, deployment: str, limit: int) -> None:
 @verb("remove", help="Remove the hook and its calls.", group=hook)
 @deployment_argument
 def remove(session: Session, deployment: str) -> None:
-    """Invoke /dms/node/deployment/update/hook/remove."""
-    answer = session.call(f"{HOOK}/remove", {"ID": meant(session, deployment)})
-    session.show(answer, lambda out: out.line(f"the hook of {answer['Name']} is removed"))
+    answer = session.call("/dms/node/deployment/update/hook/remove", {"ID": meant(session, deployment)})
+    session.show(answer, f"the hook of {answer['Name']} is removed")
 
 
-def _facts(answer: Mapping[str, Any]) -> list[str]:
+def _facts(answer: answers.HookInfo) -> list[str]:
     found = answer["Hook"]
     until = f" until {moment(found['ExpiresAt'])} UTC" if found.get("ExpiresAt") else ""
     lines = [f"A call applies {answer['Name']} again, with the rights of {found['Maker']}{until}."]
@@ -101,6 +92,6 @@ def _facts(answer: Mapping[str, Any]) -> list[str]:
     return [*lines, f"It does not work now: {found['Void']}."] if found["Void"] else lines
 
 
-def _row(call: Mapping[str, Any]) -> list[str]:
+def _row(call: answers.HookCallEntry) -> list[str]:
     version = str(call.get("Version") or "")
     return [moment(call["At"]), call["Event"], word_of(call["State"]), version, call["Reason"]]

@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
+from typing import Final
 
 import click
 
 from capabilities.rules.product import DMS
 from deployments.rules.states import UPDATE_ENDED, UpdateState
 from dmsweb.cli.accounts.price import agreed, call_agreed
-from dmsweb.cli.change.following import events_so_far, tell_failed
+from dmsweb.cli.change.following import tell_failed
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
-from dmsweb.cli.deployment.waiting import Steps, rest
+from dmsweb.cli.deployment.waiting import Steps, events_so_far, rest
 from node.machine.rules.quantities import show_bytes
 
-MOVE = "/dms/node/deployment/move"
-STATE = "/dms/node/deployment/info/move"
+MOVE: Final = "/dms/node/deployment/move"
+STATE: Final = "/dms/node/deployment/info/move"
 PROGRESS_S = 5.0
 
 
@@ -56,14 +57,14 @@ def move(
     route = session.call(MOVE, asked | {"DryRun": True})
     key = route["ID"]
     if dry_run or not route["Nodes"]:
-        session.show(route, lambda out: out.line("\n".join(_lines(route))))
+        session.show(route, "\n".join(_lines(route)))
         return
     session.output.log("\n".join(_lines(route)))
     told = events_so_far(session, key)
     route = call_agreed(session, MOVE, asked | {"ID": key}, yes=yes)
     hint = f"{DMS} show {key[:8]} shows its progress, {DMS} cancel {key[:8]} goes back"
     if not wait:
-        session.show(route, lambda out: out.line(f"{route['Name']} is being moved; {hint}"))
+        session.show(route, f"{route['Name']} is being moved; {hint}")
         return
     state = _wait(session, key, timeout, told)
     if state["State"] not in UPDATE_ENDED:
@@ -72,12 +73,12 @@ def move(
         words, code = "has moved", 0
     else:
         words, code = f"has not moved: {state['Reason']}", EXIT_FAILED
-    session.show(route | state, lambda out: out.line(f"{route['Name']} {words}"))
+    session.show({**route, **state}, f"{route['Name']} {words}")
     tell_failed(session, state["Failed"])
     session.exit(code)
 
 
-def _lines(route: Mapping[str, Any]) -> Iterator[str]:
+def _lines(route: answers.MoveResponse) -> Iterator[str]:
     if not route["Nodes"]:
         yield f"{route['Name']} runs on {route['To']} already" if route["To"] else "nothing of it runs"
     for node in route["Nodes"]:
@@ -88,12 +89,12 @@ def _lines(route: Mapping[str, Any]) -> Iterator[str]:
     yield from route["Notes"]
 
 
-def _wait(session: Session, key: str, timeout: float, told: int) -> dict[str, Any]:
+def _wait(session: Session, key: str, timeout: float, told: int) -> answers.MoveState:
     """Show the steps of a move until it has ended or the time is over; return it as last seen."""
     steps, began = Steps(session, key, told), time.monotonic()
     said_at, said = began, 0
     while True:
-        state: dict[str, Any] = session.call(STATE, {"ID": key})
+        state = session.call(STATE, {"ID": key})
         now = time.monotonic()
         over = state["State"] in UPDATE_ENDED or now > began + timeout
         steps.tell(last=over)

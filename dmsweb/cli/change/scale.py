@@ -8,7 +8,7 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.limits import SERVICE_COPIES
-from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
+from dmsweb.cli.change.following import How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import meant
@@ -34,9 +34,9 @@ def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: Ho
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/scale."""
     named = "" if "=" in words[0] else words[0]
     asked = {"Replicas": counts_of(words[1:] if named else words), "Spread": spread}
-    plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, named), **asked})
+    plan = session.call("/dms/node/deployment/update/plan", {"ID": meant(session, named), **asked})
     tell_plan(session, plan, how)
-    carry_out(session, f"{UPDATE}/scale", {"ID": plan["ID"]} | asked, plan, how)
+    carry_out(session, "/dms/node/deployment/update/scale", {"ID": plan["ID"], **asked}, plan, how)
 
 
 def counts_of(words: tuple[str, ...]) -> dict[str, int]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 import click
 
@@ -11,23 +10,20 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.change.differences import difference_lines
 from dmsweb.cli.change.following import (
-    UPDATE,
     How,
     carry_out,
     change_options,
-    events_so_far,
     follow,
     tell_plan,
     timeout_option,
     wait_option,
 )
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import called, deployment_argument, meant
-from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.deployment.waiting import events_so_far, rest
 from node.pages.rules.states import word_of
-
-INFO = "/dms/node/deployment/info"
 
 
 @verb(
@@ -45,12 +41,12 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
     key = meant(session, deployment)
     if versions:
         asked = {"ID": key, "From": versions[0] if len(versions) == 2 else None, "To": versions[-1]}
-        found = session.call(f"{INFO}/difference", asked)
+        found = session.call("/dms/node/deployment/info/difference", asked)
         title = f"from version {found['From']} to" if "From" in found else "the first is"
         lines = [f"{title} version {found['To']}", *difference_lines(found["Difference"])]
-        session.show(found, lambda out: out.line("\n".join(lines)))
+        session.show(found, "\n".join(lines))
         return
-    answer = session.call(f"{INFO}/history", {"ID": key, "Limit": limit, "Offset": offset})
+    answer = session.call("/dms/node/deployment/info/history", {"ID": key, "Limit": limit, "Offset": offset})
 
     def people(out: Output) -> None:
         out.table(table(["version", "state", "when", "who", "note"], list(map(_row, answer["Versions"]))))
@@ -60,7 +56,7 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
     session.show(answer, people)
 
 
-def _row(entry: dict[str, Any]) -> list[str]:
+def _row(entry: answers.Entry) -> list[str]:
     unwell = entry["state"] in ("failed", "cancelled", "paused")
     note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if unwell else "")))
     state = word_of(entry["state"])
@@ -86,9 +82,11 @@ def rollback(
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/rollback."""
     kept = {name: True for name, given in (("KeepCopies", keep_copies), ("SkipTasks", skip_tasks)) if given}
-    plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, deployment), "To": to, **kept})
+    asked = {"ID": meant(session, deployment), "To": to, **kept}
+    plan = session.call("/dms/node/deployment/update/plan", asked)
     tell_plan(session, plan, how)
-    carry_out(session, f"{UPDATE}/rollback", {"ID": plan["ID"], "To": plan["To"]} | kept, plan, how)
+    asked = {"ID": plan["ID"], "To": plan["To"], **kept}
+    carry_out(session, "/dms/node/deployment/update/rollback", asked, plan, how)
 
 
 @verb("promote", help="Let an update go on beyond its canaries.")
@@ -96,16 +94,15 @@ def rollback(
 @wait_option
 @timeout_option
 def promote(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/deployment/update/promote."""
     key = meant(session, deployment)
     told = events_so_far(session, session.deployment(key)["id"]) if wait else 0
-    answer = session.call(f"{UPDATE}/promote", {"ID": key})
+    answer = session.call("/dms/node/deployment/update/promote", {"ID": key})
     result = {"id": answer["ID"], "version": answer["Version"], "changed": True}
     if wait:
         follow(session, result, timeout, told)
     else:
         said = f"the update of {called(session, key)} to version {answer['Version']} goes on"
-        session.show(result, lambda out: out.line(said))
+        session.show(result, said)
 
 
 def update_cancelled(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
@@ -120,14 +117,12 @@ def update_cancelled(session: Session, deployment: str, wait: bool, timeout: flo
     if not document.get("update"):
         return False
     key, began = document["id"], time.monotonic()
-    answer = session.call(f"{UPDATE}/cancel", {"ID": key})
+    answer = session.call("/dms/node/deployment/update/cancel", {"ID": key})
     while wait and document["update"] and time.monotonic() < began + timeout:
         rest(began)
         document = session.deployment(key)
     words = f"{'going back to' if document['update'] else 'back at'} version {answer['Version']}"
-    session.show(
-        answer, lambda out: out.line(f"{words}; {document['name']} keeps running until {DMS} stop {key[:8]}")
-    )
+    session.show(answer, f"{words}; {document['name']} keeps running until {DMS} stop {key[:8]}")
     if wait and document["update"]:
         session.exit(EXIT_TIMED_OUT)
     return True

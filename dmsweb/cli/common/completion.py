@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session, apply, use_login
 
 TIMEOUT_S = 1.5
@@ -21,7 +20,7 @@ def deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str
         apply(session, options)
     try:
         use_login(session)
-        rows: list[dict[str, Any]] = session.client.send(
+        rows: list[answers.Deployment] = session.client.send(
             "GET", "/deployments/", params={"limit": SHOWN, "search": word}, timeout_s=TIMEOUT_S
         )["items"]
     except (Refusal, OSError, ValueError):

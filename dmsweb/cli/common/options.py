@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import math
 import sys
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import click
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import seconds
+
+Command = TypeVar("Command", bound=Callable[..., Any])
 
 
 class Finite(click.ParamType[float]):

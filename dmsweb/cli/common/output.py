@@ -18,6 +18,7 @@ EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_TIMED_OUT = 3
 EXIT_UNKNOWN = 4
+NOTHING = "(none)"
 
 # Names and messages may come from other sites and must not control the terminal.
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
@@ -79,10 +80,10 @@ class Output:
         sys.stderr.write(clean(text) + "\n")
         sys.stderr.flush()
 
-    def table(self, found: Table) -> None:
-        """Print a table, fitted to the terminal; in full width if stdout is not a terminal."""
+    def table(self, found: Table, empty: str = NOTHING) -> None:
+        """Print a table, fitted to the terminal or else in full width; without rows, print `empty`."""
         if not found.rows:
-            self.line("(none)")
+            self.line(empty)
             return
         if not sys.stdout.isatty():
             self.line("\n".join(_aligned([found.headers, *found.rows])))
@@ -100,13 +101,13 @@ class Output:
             shown.add_row(*(Text(clean(cell)) for cell in row))
         Console(no_color="NO_COLOR" in os.environ or None, highlight=False).print(shown)
 
-    def listing(self, found: Table, below: Sequence[Sequence[str]] = ()) -> None:
+    def listing(self, found: Table, below: Sequence[Sequence[str]] = (), empty: str = NOTHING) -> None:
         """Print a list without its empty columns, cut to the terminal's width or else to 100 columns.
 
         `below` has for each row the sentences that stand below it, which are not cut.
         """
         if not found.rows:
-            self.line("(none)")
+            self.line(empty)
             return
         width = (sys.stdout.isatty() and os.get_terminal_size(sys.stdout.fileno()).columns) or WIDTH
         head, *lines = _aligned(fitted([found.headers, *found.rows], None if self.wide else width))

@@ -3,9 +3,10 @@
     @verb("status", help="One line for --help.")
     @click.argument("name")
     def status(session: Session, name: str) -> None:
-        session.show(session.get("/nodes/"), lambda out: out.line("..."))
+        session.show(session.get("/nodes/"), "...")
 
-The options --json, --home, --url and --token may stand before or after the verb.
+`simple.py` declares the verbs that need only one behavior. The options --json, --home, --url and --token may
+stand before or after the verb.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import quote
 
 import click
@@ -25,7 +26,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
-from deployments.spec.formats.answers import DeploymentRow
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.saved_login import SavedLogin
 from dmsweb.home import Home
@@ -66,13 +67,15 @@ class Session:
             self._client = Client.to(self.home, self.url, self.token)
         return self._client
 
+    @answers.of_call
     def call(
         self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
-    ) -> dict[str, Any]:
+    ) -> object:
         """Invoke the behavior `path` and return its response. Raises Refusal."""
         return self.client.call(path, payload or {}, timeout_s=timeout_s)
 
-    def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> dict[str, Any]:
+    @answers.of_whole
+    def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> object:
         """Return the response of a behavior that answers in pages; its `member` holds the items of all pages."""
         answer = self.call(path, {**payload, "Limit": at_once})
         while len(answer[member]) < answer["Total"]:
@@ -82,18 +85,21 @@ class Session:
             answer[member] += more
         return answer
 
-    def get(self, path: str, **params: Any) -> dict[str, Any]:
+    @answers.of_get
+    def get(self, path: str, **params: Any) -> object:
         """Read a resource below /api/v1. Raises Refusal."""
         return self.client.get(path, **params)
 
-    def deployment(self, key: str) -> DeploymentRow:
+    def deployment(self, key: str) -> answers.DeploymentDetail:
         """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
         owner, _, name = key.rpartition("/")
-        return cast(
-            "DeploymentRow", self.get(f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {}))
+        found: answers.DeploymentDetail = self.get(
+            f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {})
         )
+        return found
 
-    def pages(self, path: str, *, start: int = 0, **params: Any) -> list[Any]:
+    @answers.of_pages
+    def pages(self, path: str, *, start: int = 0, **params: Any) -> list[object]:
         """Return the items of all pages of a list below /api/v1, from number `start` on, as JSON has them."""
         items: list[object] = []
         while True:
@@ -106,10 +112,12 @@ class Session:
         """Yield the chunks of a text stream below /api/v1. Raises Refusal."""
         return self.client.stream(path, **params)
 
-    def show(self, document: Any, people: Callable[[Output], object]) -> None:
-        """Print the result: `document` with --json, otherwise the text that `people` prints."""
+    def show(self, document: object, people: str | Callable[[Output], object]) -> None:
+        """Print the result: `document` with --json, otherwise the text `people`, or what that function prints."""
         if self.json:
             self.output.json(document)
+        elif isinstance(people, str):
+            self.output.line(people)
         else:
             people(self.output)
 
@@ -213,7 +221,8 @@ def add_output(command: click.Command) -> None:
         command.params.append(option)
 
 
-def _common(command: Callable[..., Any]) -> Callable[..., Any]:
+def common_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that may stand before or after every verb."""
     for option in (
         click.option(
             "--token", default=None, metavar="TOKEN", help="API token for --url; default: DMS_TOKEN."
@@ -272,7 +281,7 @@ def verb(
 
         make: Callable[[Callable[..., Any]], click.Command]
         make = click.command(name, cls=kind, help=help, **settings)
-        command = make(_common(run))
+        command = make(common_options(run))
         add_output(command)
         if group is not None:
             group.add_command(command)
@@ -295,10 +304,9 @@ def verbs(name: str, *, help: str, cls: type[Verbs] = Verbs) -> click.Group:
         session = click.get_current_context().find_object(Session) or Session()
         apply(session, values)
 
-    return click.group(name, cls=cls, help=help)(_common(run))
+    return click.group(name, cls=cls, help=help)(common_options(run))
 
 
-common_options = _common
 on_node = click.option(
     "--node",
     default="",

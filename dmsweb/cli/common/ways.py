@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
 
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 
 PATHS_SHOWN = 5
 
 
-def ways_lines(ways: Iterable[Mapping[str, Any]]) -> list[str]:
+def ways_lines(ways: Iterable[answers.CapWay]) -> list[str]:
     """Return for each way who gets in, for what, and the command that closes it."""
     lines = []
     for way in ways:
@@ -23,7 +23,7 @@ def ways_lines(ways: Iterable[Mapping[str, Any]]) -> list[str]:
     return lines
 
 
-def told(out: Output, done: str, ways: Iterable[Mapping[str, Any]]) -> None:
+def told(out: Output, done: str, ways: Iterable[answers.CapWay]) -> None:
     """Print what was done, and then the ways that stay open."""
     for line in (done, *ways_lines(ways)):
         out.line(line)

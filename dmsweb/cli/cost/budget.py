@@ -2,37 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
-
 import click
 
 from deployments.billing.cost.rules.lines import money_words
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 
-BUDGET: Final = "/dms/node/cost/budget"
 budget = verbs("budget", help="Show or limit what people and teams spend on other sites each month.")
 
 
-def _show(session: Session, answer: Mapping[str, Any]) -> None:
+def _show(session: Session, answer: answers.BudgetList) -> None:
     def people(out: Output) -> None:
         rows = [
             [one["For"], money_words([one["Spent"]]), money_words([one["Amount"]]), f"{one['Percent']} %"]
             for one in answer["Budgets"]
         ]
-        if rows:
-            out.table(table(["for", "spent this month", "budget", "used"], rows))
-        else:
-            out.line("no budgets")
+        out.table(table(["for", "spent this month", "budget", "used"], rows), "no budgets")
 
     session.show(answer, people)
 
 
 @verb("list", help="List your budgets and those of your teams; an operator sees all.", group=budget)
 def listing(session: Session) -> None:
-    """Invoke /dms/node/cost/budget/list."""
-    _show(session, session.call(f"{BUDGET}/list"))
+    _show(session, session.call("/dms/node/cost/budget/list"))
 
 
 @verb(
@@ -43,12 +36,11 @@ def listing(session: Session) -> None:
 @click.argument("name")
 @click.argument("amount", nargs=-1, required=True)
 def set_(session: Session, name: str, amount: tuple[str, ...]) -> None:
-    """Invoke /dms/node/cost/budget/set."""
-    _show(session, session.call(f"{BUDGET}/set", {"For": name, "Amount": " ".join(amount)}))
+    _show(session, session.call("/dms/node/cost/budget/set", {"For": name, "Amount": " ".join(amount)}))
 
 
 @verb("remove", help="Remove the budgets of a person or a team.", group=budget)
 @click.argument("name")
 def remove(session: Session, name: str) -> None:
     """Invoke /dms/node/cost/budget/set without an amount."""
-    _show(session, session.call(f"{BUDGET}/set", {"For": name, "Amount": ""}))
+    _show(session, session.call("/dms/node/cost/budget/set", {"For": name, "Amount": ""}))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, get_args
 
 import click
 from click.core import ParameterSource
@@ -22,15 +22,15 @@ from deployments.billing.cost.rules.terms import (
     PaymentPeriod,
     TimeUnit,
 )
-from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common import answers
+from dmsweb.cli.common.options import Command, Seconds
+from dmsweb.cli.common.output import Output, moment
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists
 from node.pages.rules.formats import span
 
-CONTRACT: Final = "/dms/tokenomics/contract"
 FILE_MAX_BYTES: Final = 1 << 20
-Command = TypeVar("Command", bound=Callable[..., Any])
 
 contract = verbs("contract", help="Propose, accept, list or end contracts with other sites.")
 named = click.argument("key", metavar="ID")
@@ -45,8 +45,8 @@ def _fee_option(name: str, text: str) -> Callable[[Command], Command]:
     return click.option(name, default="", metavar="AMOUNT", callback=checked, help=text)
 
 
-def _state(one: Mapping[str, Any]) -> str:
-    state = str(one["current_state"])
+def _state(one: answers.ContractInfo) -> str:
+    state = one["current_state"]
     if state == "PROPOSED":
         return f"{state}, waits for {'you' if one['awaits_us'] else one['site']}"
     return (
@@ -56,7 +56,7 @@ def _state(one: Mapping[str, Any]) -> str:
     )
 
 
-def _show(session: Session, one: Mapping[str, Any]) -> None:
+def _show(session: Session, one: answers.ContractInfo) -> None:
     def people(out: Output) -> None:
         option, time = one["termination_option"], one["duration"]
         facts = {
@@ -120,7 +120,6 @@ def _show(session: Session, one: Mapping[str, Any]) -> None:
     help="Take all terms from this JSON, in the original's form.",
 )
 def new(session: Session, file: str | None, **given: Any) -> None:
-    """Invoke /dms/tokenomics/contract/create."""
     if file is None:
         try:
             request = _asked(given).request()
@@ -136,7 +135,7 @@ def new(session: Session, file: str | None, **given: Any) -> None:
         dict,
     ):
         raise click.UsageError(f"{file} must hold a JSON object")
-    _show(session, session.call(f"{CONTRACT}/create", request))
+    _show(session, session.call("/dms/tokenomics/contract/create", request))
 
 
 def _asked(given: Mapping[str, Any]) -> Asked:
@@ -162,39 +161,30 @@ def _asked(given: Mapping[str, Any]) -> Asked:
 
 
 @verb("list", help="List the contracts, the newest first.", group=contract)
-def listing(session: Session) -> None:
-    """Invoke /dms/tokenomics/contract/list."""
-    answer = session.whole(f"{CONTRACT}/list", "contracts")
-    rows = [
-        [
-            short(one["contract_did"]),
-            f"{'for' if one['role'] == 'provider' else 'on'} {one['site']}",
-            _state(one),
-            moment(one["ends_at"]),
-            one["price"],
-        ]
-        for one in answer["contracts"]
-    ]
-    headers = ["id", "work", "state", "ends", "price"]
-    session.show(answer, lambda out: out.table(table(headers, rows)) if rows else out.line("no contracts"))
+@lists("/dms/tokenomics/contract/list", "contracts", empty="no contracts", paged=True)
+def listing(one: answers.ContractInfo) -> Cells:
+    return {
+        "id": short(one["contract_did"]),
+        "work": f"{'for' if one['role'] == 'provider' else 'on'} {one['site']}",
+        "state": _state(one),
+        "ends": moment(one["ends_at"]),
+        "price": one["price"],
+    }
 
 
 @verb("show", help="Show a contract, with the DID by which an ensemble names it.", group=contract)
 @named
 def show(session: Session, key: str) -> None:
-    """Invoke /dms/tokenomics/contract/state."""
-    _show(session, session.call(f"{CONTRACT}/state", {"contract_did": key}))
+    _show(session, session.call("/dms/tokenomics/contract/state", {"contract_did": key}))
 
 
 @verb("accept", help="Sign a contract that another site has proposed.", group=contract)
 @named
 def accept(session: Session, key: str) -> None:
-    """Invoke /dms/tokenomics/contract/approve_local."""
-    _show(session, session.call(f"{CONTRACT}/approve_local", {"contract_did": key}))
+    _show(session, session.call("/dms/tokenomics/contract/approve_local", {"contract_did": key}))
 
 
 @verb("terminate", help="Give notice of a contract, or withdraw or decline a proposal.", group=contract)
 @named
 def terminate(session: Session, key: str) -> None:
-    """Invoke /dms/tokenomics/contract/terminate."""
-    _show(session, session.call(f"{CONTRACT}/terminate", {"contract_did": key}))
+    _show(session, session.call("/dms/tokenomics/contract/terminate", {"contract_did": key}))

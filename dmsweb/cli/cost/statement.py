@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import click
 from pydantic import ValidationError
@@ -26,14 +25,14 @@ from deployments.billing.cost.rules.lines import (
 )
 from deployments.billing.cost.rules.papers import Deed
 from deployments.billing.cost.rules.statement import SignedStatement
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
 from node.pages.rules.spreadsheets import comma_separated
 from node.pages.rules.states import STATES
 
-COST: Final = "/dms/node/cost"
-STATEMENT: Final = f"{COST}/statement"
 FILE_MAX_BYTES: Final = 8 << 20
 
 statement = verbs(
@@ -43,7 +42,7 @@ site_option = click.option("--site", default="", metavar="NAME", help="Only thos
 csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the lines for a spreadsheet.")
 
 
-def _figures(figures: Mapping[str, Any]) -> str:
+def _figures(figures: answers.Figures | answers.CostLine) -> str:
     time = hours_in_words(figures["Seconds"]) if figures["Seconds"] else ""
     return ", ".join(filter(None, (money_words(figures["Amounts"]), time))) or "-"
 
@@ -69,8 +68,7 @@ def _state(name: str) -> str:
 )
 @csv_option
 def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> None:
-    """Invoke /dms/node/cost/list."""
-    answer = session.whole(f"{COST}/list", "Lines", at_once=10_000, Month=month, Site=site, By=by)
+    answer = session.whole("/dms/node/cost/list", "Lines", at_once=10_000, Month=month, Site=site, By=by)
 
     def people(out: Output) -> None:
         if as_csv:
@@ -105,22 +103,16 @@ def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> No
 
 @verb("list", help="List the statements with other sites, the newest first.", group=statement)
 @site_option
-def listing(session: Session, site: str) -> None:
-    """Invoke /dms/node/cost/statement/list."""
-    answer = session.whole(f"{STATEMENT}/list", "Statements", Site=site)
-    rows = [
-        [
-            one["ID"][:8],
-            f"{one['Site']} pays" if one["Given"] else f"you pay {one['Site']}",
-            moment(one["Start"]),
-            moment(one["End"]),
-            _figures(one["Due"]),
-            _state(one["State"]) + (f"; {one['Differences']} differing" if one["Differences"] else ""),
-        ]
-        for one in answer["Statements"]
-    ]
-    headers = ["id", "who", "from", "until", "due", "state"]
-    session.show(answer, lambda out: out.table(table(headers, rows)) if rows else out.line("no statements"))
+@lists("/dms/node/cost/statement/list", "Statements", empty="no statements", paged=True, Site="site")
+def listing(one: answers.StatementInfo) -> Cells:
+    return {
+        "id": one["ID"][:8],
+        "who": f"{one['Site']} pays" if one["Given"] else f"you pay {one['Site']}",
+        "from": moment(one["Start"]),
+        "until": moment(one["End"]),
+        "due": _figures(one["Due"]),
+        "state": _state(one["State"]) + (f"; {one['Differences']} differing" if one["Differences"] else ""),
+    }
 
 
 @verb("show", help="Show a statement with its lines.", group=statement)
@@ -128,14 +120,13 @@ def listing(session: Session, site: str) -> None:
 @click.option("--signed", is_flag=True, help="Print the signed file, which `verify` checks.")
 @csv_option
 def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
-    """Invoke /dms/node/cost/statement/info."""
-    answer = session.call(f"{STATEMENT}/info", {"ID": key})
+    answer = session.call("/dms/node/cost/statement/info", {"ID": key})
     paper = SignedStatement.model_validate(answer["Document"]) if "Document" in answer else None
     if paper is None or not paper.complete:
         waits = f"the statement is not signed by both sites yet: {answer['Trouble'] or 'they compare their meters'}"
         if signed or as_csv:
             raise Refusal("statement_unsigned", waits, status=409, hint="try again in a minute")
-        session.show(answer, lambda out: out.line(waits))
+        session.show(answer, waits)
     elif signed:
         click.echo(json.dumps(paper.wire(), indent=1))
     elif as_csv:
@@ -204,16 +195,11 @@ def _first(fault: ValidationError) -> str:
     return f"{'.'.join(map(str, first['loc'])) or 'the file'}: {first['msg']}"[:300]
 
 
-def _done(session: Session, answer: Mapping[str, Any], text: str) -> None:
-    session.show(answer, lambda out: out.line(f"statement {answer['ID'][:8]} {text}"))
-
-
 @verb("close", help="Draw up the statement for a site now, and not at the end of the month.", group=statement)
 @click.argument("site")
-def close(session: Session, site: str) -> None:
-    """Invoke /dms/node/cost/statement/close."""
-    answer = session.call(f"{STATEMENT}/close", {"Site": site})
-    _done(session, answer, f"is being signed; {DMS} statement show {answer['ID'][:8]} shows it")
+@says("/dms/node/cost/statement/close", Site="site")
+def close(answer: answers.StatementInfo) -> str:
+    return f"statement {answer['ID'][:8]} is being signed; {DMS} statement show {answer['ID'][:8]} shows it"
 
 
 @verb(
@@ -223,21 +209,17 @@ def close(session: Session, site: str) -> None:
 )
 @click.argument("key", metavar="ID")
 @click.argument("reference")
-def paid(session: Session, key: str, reference: str) -> None:
-    """Invoke /dms/node/cost/statement/paid."""
-    answer = session.call(f"{STATEMENT}/paid", {"ID": key, "Reference": reference})
-    _done(
-        session,
-        answer,
-        "is paid" if answer["State"] == "paid" else f"is marked as paid; {answer['Site']} confirms that",
-    )
+@says("/dms/node/cost/statement/paid", ID="key", Reference="reference")
+def paid(answer: answers.StatementInfo) -> str:
+    state = "is paid" if answer["State"] == "paid" else f"is marked as paid; {answer['Site']} confirms that"
+    return f"statement {answer['ID'][:8]} {state}"
 
 
 @verb("confirm", help="Confirm that a statement is paid, as the other site says.", group=statement)
 @click.argument("key", metavar="ID")
-def confirm(session: Session, key: str) -> None:
-    """Invoke /dms/node/cost/statement/confirm."""
-    _done(session, session.call(f"{STATEMENT}/confirm", {"ID": key}), "is paid")
+@says("/dms/node/cost/statement/confirm", ID="key")
+def confirm(answer: answers.StatementInfo) -> str:
+    return f"statement {answer['ID'][:8]} is paid"
 
 
 @verb(
@@ -246,7 +228,6 @@ def confirm(session: Session, key: str) -> None:
 @click.argument("site")
 @click.argument("choice", type=click.Choice(["tell", "keep"]))
 def names(session: Session, site: str, choice: str) -> None:
-    """Invoke /dms/node/cost/names."""
-    answer = session.call(f"{COST}/names", {"Site": site, "Tell": choice == "tell"})
+    answer = session.call("/dms/node/cost/names", {"Site": site, "Tell": choice == "tell"})
     told = "is told" if choice == "tell" else "is not told"
-    session.show(answer, lambda out: out.line(f"{site} {told} whose work starts there from now on"))
+    session.show(answer, f"{site} {told} whose work starts there from now on")

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import shlex
 import time
-from typing import Any
+from typing import Final
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import Desired
-from deployments.spec.formats.answers import DeploymentRow
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.versions import update_cancelled
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names, deployments_argument
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.simple import says
 from dmsweb.cli.deployment.project import (
     called,
     deployment_argument,
@@ -27,11 +28,12 @@ from dmsweb.cli.deployment.project import (
     refuse_anothers,
 )
 from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
-from dmsweb.cli.deployment.waiting import TERMINAL, rest, tell_end
+from dmsweb.cli.deployment.waiting import TERMINAL, events_so_far, rest, tell_end
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import ACTIONS, word_of
 
-DELETE = "/dms/node/deployment/delete"
+DELETE: Final = "/dms/node/deployment/delete"
+STATUS: Final = "/dms/node/deployment/status"
 NOT_ENDED = "deployment_not_ended"
 _wait = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout = click.option(
@@ -74,20 +76,20 @@ def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> Non
 
 def _stop(session: Session, deployment: str, wait: bool, timeout: float, grace: float | None = None) -> None:
     answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment, **_graced(grace)})
-    if wait:
-        _await_end(session, deployment, timeout, answer)
-    said = _ended_words(answer) if wait else ACTIONS["stop"].done
-    session.show(answer, lambda out: out.line(f"{called(session, deployment)} {said}"))
-    if answer.get("Unreached"):
+    end = _await_end(session, deployment, timeout, answer) if wait else None
+    said = _ended_words(end) if end else ACTIONS["stop"].done
+    told = {name: value for name, value in (end or {}).items() if name in ("Outcome", "Unreached")}
+    session.show({**answer, **told}, lambda out: out.line(f"{called(session, deployment)} {said}"))
+    if told.get("Unreached"):
         session.exit(EXIT_UNKNOWN)
 
 
-def _await_end(session: Session, deployment: str, timeout: float, answer: dict[str, Any]) -> None:
-    """Wait until a deployment has ended, and add its outcome to `answer`."""
+def _await_end(
+    session: Session, deployment: str, timeout: float, answer: object
+) -> answers.DeploymentStatusResponse:
+    """Wait until a deployment has ended, and return its status. If the time is over, show `answer` and exit."""
     began = time.monotonic()
-    while (found := session.call("/dms/node/deployment/status", {"ID": deployment}))[
-        "Status"
-    ] not in TERMINAL:
+    while (found := session.call(STATUS, {"ID": deployment}))["Status"] not in TERMINAL:
         if time.monotonic() > began + timeout:
             session.show(answer, lambda out: None)
             session.output.log(
@@ -96,20 +98,20 @@ def _await_end(session: Session, deployment: str, timeout: float, answer: dict[s
             )
             session.exit(EXIT_TIMED_OUT)
         rest(began)
-    answer |= {name: found[name] for name in ("Outcome", "Unreached") if name in found}
+    return found
 
 
 def _await_asked_stop(session: Session, deployment: str, timeout: float) -> None:
     """Wait for a stop that is under way. Docker's `stop` returns at the end, so scripts go on with `rm` or `start`."""
-    found: DeploymentRow = {}
+    found = None
     with unless_lacking():  # the verb's own call says what is wrong
         found = session.deployment(deployment)
-    if found.get("desired") == Desired.STOP and found["status"] not in TERMINAL:
+    if found and found.get("desired") == Desired.STOP and found["status"] not in TERMINAL:
         session.output.log(f"waiting until {found['name']} has stopped")
         _await_end(session, found["id"], timeout, {})
 
 
-def _ended_words(answer: dict[str, Any]) -> str:
+def _ended_words(answer: answers.DeploymentStatusResponse) -> str:
     """Return what follows the name of a deployment that was stopped."""
     if names := answer.get("Unreached"):
         return f"is asked to stop, {', '.join(names)} not reached yet"
@@ -195,7 +197,7 @@ def _delete(
     dry_run: bool,
     timeout: float,
     grace: float | None = None,
-) -> dict[str, Any]:
+) -> answers.DeleteResponse:
     """Delete a deployment, tell people what went with it, and return the site's answer."""
     name = deployment if session.json else called(session, deployment)
     payload: dict[str, object] = {"ID": deployment} | ({"WithVolumes": True} if volumes else {})
@@ -227,7 +229,9 @@ def _delete(
     return answer
 
 
-def _volumes_along(out: Output, answer: dict[str, Any], verb_form: str) -> None:
+def _volumes_along(
+    out: Output, answer: answers.DeleteResponse | answers.PruneResponse, verb_form: str
+) -> None:
     for name in answer.get("Volumes", ()):
         out.line(f"the unnamed volume {name} {verb_form} deleted with its files")
 
@@ -248,18 +252,14 @@ def _volumes_along(out: Output, answer: dict[str, Any], verb_form: str) -> None:
     "--all-owners", is_flag=True, help="Delete the deployments of all people; only for administrators."
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
-def prune(session: Session, before: str, everything: bool, all_owners: bool, dry_run: bool) -> None:
-    """Invoke /dms/node/deployment/prune."""
-    payload = {"Before": before, "All": everything, "AllOwners": all_owners, "DryRun": dry_run}
-    answer = session.call("/dms/node/deployment/prune", payload)
-
-    def people(out: Output) -> None:
-        for key in answer["Deployments"]:
-            out.line(f"{key}  {answer.get('Names', {}).get(key, '')}".rstrip())
-        out.line(f"{answer['Total']} deployments {'would be' if dry_run else 'are'} deleted")
-        _volumes_along(out, answer, "would be" if dry_run else "is")
-
-    session.show(answer, people)
+@says(
+    "/dms/node/deployment/prune", Before="before", All="everything", AllOwners="all_owners", DryRun="dry_run"
+)
+def prune(out: Output, answer: answers.PruneResponse, dry_run: bool) -> None:
+    for key in answer["Deployments"]:
+        out.line(f"{key}  {answer.get('Names', {}).get(key, '')}".rstrip())
+    out.line(f"{answer['Total']} deployments {'would be' if dry_run else 'are'} deleted")
+    _volumes_along(out, answer, "would be" if dry_run else "is")
 
 
 @verb(
@@ -270,7 +270,6 @@ def prune(session: Session, before: str, everything: bool, all_owners: bool, dry
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
 @_timeout
 def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/allocation/restart."""
     deployment, services = meant_with_services(session, words)
     _await_asked_stop(session, deployment, timeout)
     names = copies_of(session, deployment, services)
@@ -281,7 +280,7 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
         payload["AllocationName"] = "".join(names)
     else:
         payload["All"] = True
-    told = _events(session, session.deployment(deployment)["id"]) if wait else 0
+    told = events_so_far(session, session.deployment(deployment)["id"]) if wait else 0
     answer = session.call("/dms/node/allocation/restart", payload)
     said = [
         f"{_service(session, deployment, name)} {_asked(answer, 'restart')}"
@@ -291,7 +290,7 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
     if wait:
         tell_end(session, answer["AllocationID"].partition("_")[0], timeout, {}, told)
     else:
-        session.show(answer, lambda out: out.line("\n".join(said)))
+        session.show(answer, "\n".join(said))
 
 
 def _tell_unchanged_files(session: Session, deployment: str) -> None:
@@ -312,16 +311,12 @@ def _has_one(session: Session, deployment: str) -> bool:
     return False
 
 
-def _events(session: Session, deployment_id: str) -> int:
-    return int(session.get(f"/deployments/{deployment_id}/events/", limit=1)["total"])
-
-
 def _service(session: Session, deployment: str, allocation: str) -> str:
     """Return `SERVICE of DEPLOYMENT` for the id of an allocation, or for `node.allocation`."""
     return f"{allocation.partition('.')[2] or allocation} of {called(session, deployment)}"
 
 
-def _asked(answer: dict[str, Any], action: str) -> str:
+def _asked(answer: answers.AllocationControlResponse, action: str) -> str:
     """Say what becomes of an allocation. Its site or node may get the wish only later."""
     if names := answer.get("Unreached"):
         return f"will {action} once {', '.join(names)} answers again"
@@ -340,41 +335,41 @@ def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float, g
     if not services:
         _stop(session, deployment, wait, timeout, grace)
         return
-    answers = _stop_each(session, deployment, copies_of(session, deployment, services), grace)
-    keys, began = [one["AllocationID"] for one in answers], time.monotonic()
-    answer = answers[0] | ({"AllocationIDs": keys} if len(keys) > 1 else {})
+    stopped = _stop_each(session, deployment, copies_of(session, deployment, services), grace)
+    keys, began = [one["AllocationID"] for one in stopped], time.monotonic()
+    first, more = stopped[0], {"AllocationIDs": keys} if len(keys) > 1 else {}
     for key in keys if wait else ():
         while (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
             if time.monotonic() > began + timeout:
-                session.show(answer, lambda out: None)
+                session.show({**first, **more}, lambda out: None)
                 session.output.log(
                     f"still {word_of(status).lower()} after {timeout:g} s; "
-                    f"{_service(session, deployment, key)} {_asked(answer, 'stop')}"
+                    f"{_service(session, deployment, key)} {_asked(first, 'stop')}"
                 )
                 session.exit(EXIT_TIMED_OUT)
             rest(began)
-        answer.pop("Unreached", None)
-    fates = {one["AllocationID"]: "has ended" if wait else _asked(one, "stop") for one in answers}
+        first.pop("Unreached", None)
+    fates = {one["AllocationID"]: "has ended" if wait else _asked(one, "stop") for one in stopped}
     said = [f"{_service(session, deployment, key)} {fate}" for key, fate in fates.items()]
-    session.show(answer, lambda out: out.line("\n".join(said)))
+    session.show({**first, **more}, "\n".join(said))
 
 
 def _stop_each(
     session: Session, deployment: str, names: list[str], grace: float | None
-) -> list[dict[str, Any]]:
+) -> list[answers.AllocationControlResponse]:
     """Stop those of the allocations that run. Raises Refusal if none does."""
-    answers = []
+    stopped = []
     for name in names:
         try:
-            answers.append(
+            stopped.append(
                 session.call(
                     "/dms/node/allocation/stop", {"ID": deployment, "AllocationName": name, **_graced(grace)}
                 )
             )
         except Refusal as refusal:
-            if refusal.code != "allocation_not_running" or (name == names[-1] and not answers):
+            if refusal.code != "allocation_not_running" or (name == names[-1] and not stopped):
                 raise
-    return answers
+    return stopped
 
 
 @verb("start", help="Start a stopped or failed deployment again, or only some of its services.")
@@ -383,7 +378,6 @@ def _stop_each(
 @_timeout
 @agreed
 def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, yes: bool) -> None:
-    """Invoke /dms/node/deployment/start."""
     try:
         deployment, services = meant_with_services(session, words)
     except click.UsageError:
@@ -396,8 +390,8 @@ def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, 
     if silent := answer.get("Unreached"):
         said += f", once {', '.join(silent)} answers again"
     if not wait:
-        session.show(answer, lambda out: out.line(said))
+        session.show(answer, said)
         return
     session.output.log(said)
     # The steps of its earlier life are not those of this start.
-    tell_end(session, answer["ID"], timeout, {}, _events(session, answer["ID"]))
+    tell_end(session, answer["ID"], timeout, {}, events_so_far(session, answer["ID"]))

@@ -138,11 +138,11 @@ def submit(
 ) -> None:
     """Create a deployment whose files are uploaded, and say how it goes on. With a `timeout`, wait for it."""
     accepted = call_agreed(session, "/dms/node/deployment/new", payload, yes=yes)
-    deployment_id, told = accepted["EnsembleID"], {"volumes": accepted.get("Volumes", [])}
+    deployment_id, volumes = accepted["EnsembleID"], accepted.get("Volumes", [])
     for old in accepted.get("Replaced", ()):
         session.output.log(f"{old[:8]} ends once the new deployment is prepared, and not if that fails")
-    tell_volumes(session, told["volumes"])
-    told["public"] = tell_public(session, accepted)
+    tell_volumes(session, volumes)
+    told = {"volumes": volumes, "public": tell_public(session, accepted)}
     if timeout is None:
         warnings = [*warnings, *tell_placement(session, accepted.get("Warnings", []))]
         answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told

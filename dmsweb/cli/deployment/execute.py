@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -17,7 +17,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant_with_services
 from dmsweb.cli.deployment.services import copies_of
 
-EXEC = "/dms/node/allocation/exec"
+EXEC: Final = "/dms/node/allocation/exec"
 EXIT_OURS = 125
 
 

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, about, verb, verbs
+from dmsweb.cli.common.simple import says
 from dmsweb.cli.deployment.waiting import rest
 
 image = verbs("image", help="List container images, pull one in advance, or delete one that nothing uses.")
 
 
 def size(bytes_: int) -> str:
+    """Return a size for people."""
     return f"{bytes_ / (1 << 20):,.1f} MiB"
 
 
-def _users(item: dict[str, Any]) -> str:
+def _users(item: answers.ImageItem) -> str:
     names = [name[:8] + name[64:] for name in item["Allocations"]] + item["Containers"]
     names += item.get("Later", ())
     if item["Others"]:
@@ -36,7 +38,6 @@ def _users(item: dict[str, Any]) -> str:
 @click.option("--node", default="", metavar="NAME", help="Only images on this node.")
 @click.option("--search", default="", metavar="TEXT", help="Only images with this text in their name.")
 def listing(session: Session, node: str, search: str) -> None:
-    """Invoke /dms/node/image/list."""
     answer = session.call("/dms/node/image/list", about(node, {"Search": search} if search else {}))
 
     def people(out: Output) -> None:
@@ -71,10 +72,10 @@ def pull(session: Session, name: str, node: str, detach: bool) -> None:
     if not detach:
         _wait(session, answer)
         text = f"{answer['Name']} is on {answer['Node']}"
-    session.show(answer, lambda out: out.line(text))
+    session.show(answer, text)
 
 
-def _wait(session: Session, answer: dict[str, Any]) -> None:
+def _wait(session: Session, answer: answers.ImagePullResponse) -> None:
     """Print the progress of a pull until it ends. Raise Refusal if it fails."""
     told, began = "", time.monotonic()
     while True:
@@ -98,8 +99,6 @@ def _wait(session: Session, answer: dict[str, Any]) -> None:
 )
 @click.argument("name")
 @click.option("--node", default="", metavar="NAME", help="Node of the image, if several nodes have it.")
-def delete(session: Session, name: str, node: str) -> None:
-    """Invoke /dms/node/image/delete."""
-    answer = session.call("/dms/node/image/delete", about(node, {"Name": name}))
-    text = f"{answer['Name']} on {answer['Node']} is deleted; its room will be free in a moment"
-    session.show(answer, lambda out: out.line(text))
+@says("/dms/node/image/delete", Name="name", Node="node")
+def delete(answer: answers.ImageDeleteResponse) -> str:
+    return f"{answer['Name']} on {answer['Node']} is deleted; its room will be free in a moment"

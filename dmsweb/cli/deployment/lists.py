@@ -12,11 +12,11 @@ import click
 
 from capabilities.rules.times import point
 from deployments.rules.outcomes import Outcome
-from deployments.spec.formats.answers import AllocationRow
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.overview import SIZES, Item, cells_of
+from dmsweb.cli.deployment.overview import SIZES, cells_of
 from dmsweb.cli.deployment.show import bid_row, round_of, where
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import word_of
@@ -61,7 +61,7 @@ def events(
             sys.stdout.buffer.write(chunk)
         sys.stdout.buffer.flush()
         return
-    page = session.get(path, limit=limit, offset=offset, **params)
+    page: answers.PaginatedEventList = session.get(path, limit=limit, offset=offset, **params)
 
     def people(out: Output) -> None:
         rows = []
@@ -179,7 +179,7 @@ def get(
     session.show(page, people)
 
 
-def _allocation(item: AllocationRow) -> dict[str, str]:
+def _allocation(item: answers.Allocation) -> dict[str, str]:
     """Return the cells of an allocation. Sites of earlier releases do not send all members."""
     size = item.get("kept_bytes")
     return {
@@ -195,7 +195,7 @@ def _allocation(item: AllocationRow) -> dict[str, str]:
     }
 
 
-def _node(item: Item) -> dict[str, str]:
+def _node(item: answers.Node) -> dict[str, str]:
     return {
         "name": item["name"],
         "state": word_of(item.get("state") or ""),
@@ -204,13 +204,13 @@ def _node(item: Item) -> dict[str, str]:
     }
 
 
-def _bid(item: Item) -> dict[str, str]:
+def _bid(item: answers.Bid) -> dict[str, str]:
     bid = bid_row(item)
     return {
-        "for": bid["ensemble_node"],
-        "machine": bid["node"] or "",
-        "site": bid["site_name"],
-        "verdict": word_of(bid["verdict"]),
+        "for": item["ensemble_node"],
+        "machine": item["node"] or "",
+        "site": item["site_name"] or "this site",
+        "verdict": word_of(item["verdict"]),
         "cost": bid["cost"],
         "below": f"{bid['why']}\n{bid['terms']}",
     }

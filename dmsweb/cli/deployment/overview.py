@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import click
 
 from capabilities.rules.product import DMS
 from deployments.rules.states import UNFINISHED
 from dmsweb.cli.array.reading import LIST, arrays_table
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.show import where
+from dmsweb.cli.deployment.show import state_word, where
 from dmsweb.cli.run.schedule_lines import SCHEDULES, schedules_table
 from node.machine.rules.quantities import show_bytes
-from node.pages.rules.states import deployment_word
 
-Item = dict[str, Any]
 SIZES = ("id", "name", "state", "owner", "machine", "cores", "memory", "public", "age", "note")
 PORTS = ("id", "name", "state", "owner", "machine", "ports", "public", "age", "note")
 NEWEST, MOST = 50, 1000
@@ -27,16 +23,11 @@ NEWEST, MOST = 50, 1000
 only_ids = click.option("--quiet", "-q", is_flag=True, help="Print only the ids.")
 
 
-def state_word(item: Mapping[str, Any]) -> str:
-    """Return the word for the state of a deployment."""
-    return deployment_word(item["status"], item.get("outcome") or "", queued=bool(item.get("queue_place")))
-
-
-def cells_of(item: Item) -> dict[str, str]:
+def cells_of(item: answers.Deployment) -> dict[str, str]:
     """Return a deployment's cell for each column. Sites of earlier releases do not send all members."""
     needed = item.get("needed")
     notes = (
-        item.get("queue_place") and f"place {item['queue_place']} in the queue",
+        f"place {item['queue_place']} in the queue" if item.get("queue_place") else "",
         item.get("job_of") and f"a job of {item['job_of']}",
         item["reason"],
     )
@@ -57,7 +48,7 @@ def cells_of(item: Item) -> dict[str, str]:
 
 def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool, quiet: bool) -> None:
     """Print the deployments that have not ended; with `ended`, the newest of all. `quiet` prints every id."""
-    asked: dict[str, Any] = {} if ended else {"status__in": ",".join(sorted(UNFINISHED))}
+    asked = {} if ended else {"status__in": ",".join(sorted(UNFINISHED))}
     if quiet and not session.json:
         for item in session.pages("/deployments/", **asked):
             session.output.line(item["id"])
@@ -86,14 +77,14 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
     session.show(page, people)
 
 
-def _arrays(session: Session, *, ended: bool) -> list[Item]:
+def _arrays(session: Session, *, ended: bool) -> list[answers.ArrayView]:
     """Return the newest arrays. Sites of earlier releases have none, and some tokens may not list them."""
     with unless_lacking():
-        return list(session.call(LIST, {"Running": not ended, "Limit": NEWEST})["Arrays"])
+        return session.call(LIST, {"Running": not ended, "Limit": NEWEST})["Arrays"]
     return []
 
 
-def _schedules(session: Session) -> list[Item]:
+def _schedules(session: Session) -> list[answers.ScheduleEntry]:
     """Return the schedules, whose runs are in no list. Some sites and tokens have none, as with arrays."""
     with unless_lacking():
         return [one for one in session.call(SCHEDULES, {"Limit": NEWEST})["Schedules"] if not one["Service"]]

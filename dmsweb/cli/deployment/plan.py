@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import shlex
-from typing import Any
+from collections.abc import Mapping
+from typing import cast
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import machines, own_machines_option
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
@@ -19,6 +21,7 @@ from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.files.uploads import Uploads
+from dmsweb.cli.node.machine import STORED, amounts_table
 
 
 @verb("drain", help="Make a node take no new work until --off. Running work may finish, move or be stopped.")
@@ -41,7 +44,6 @@ def drain(
     notice: float | None,
     reason: str,
 ) -> None:
-    """Invoke /dms/node/drain."""
     if off and (stop or reason):
         raise click.UsageError("--off takes neither --stop nor --reason")
     leaving = {"Move": True, "NoticeSeconds": notice} if move or notice is not None else {}
@@ -49,10 +51,10 @@ def drain(
         raise click.UsageError("--move and --notice take neither --off nor --stop")
     request = about(node or named, {"Drain": not off, "Reason": reason, "Stop": stop} | leaving)
     answer = session.call("/dms/node/drain", request)
-    session.show(answer, lambda out: out.line(_drain_line(answer)))
+    session.show(answer, _drain_line(answer))
 
 
-def _drain_line(answer: dict[str, Any]) -> str:
+def _drain_line(answer: answers.DrainResponse) -> str:
     if not answer["Draining"]:
         return "the node takes new work again"
     if answer["Drained"]:
@@ -97,10 +99,10 @@ def plan(
     asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace, **machines(own=own_machines)}
     made = session.call("/dms/node/deployment/plan", {key: value for key, value in asked.items() if value})
     tell_placement(session, made.get("warnings", []))
-    answer = {"warnings": warnings} | made
-    tell_volumes(session, answer.get("volumes", []))
-    session.show(answer, lambda out: _plan_lines(out, answer))
-    if not answer["placeable"]:
+    answer = {"warnings": warnings, **made}
+    tell_volumes(session, made.get("volumes", []))
+    session.show(answer, lambda out: _plan_lines(out, made))
+    if not made["placeable"]:
         session.exit(EXIT_FAILED)
 
 
@@ -122,12 +124,12 @@ def _next_step(session: Session, deployment: str) -> None:
     session.show(answer, people)
 
 
-def _action_lines(out: Output, actions: list[dict[str, str]]) -> None:
+def _action_lines(out: Output, actions: list[answers.PlannedAction]) -> None:
     for number, one in enumerate(actions, 1):
         out.line(f"{number}. {one['action']}{' ' if one['subject'] else ''}{one['subject']}: {one['reason']}")
 
 
-def _plan_lines(out: Output, answer: dict[str, Any]) -> None:
+def _plan_lines(out: Output, answer: answers.PlanResponse) -> None:
     _action_lines(out, answer.get("actions", []))  # releases before 0.3 name none
     if answer["placeable"]:
         rows = [
@@ -153,20 +155,12 @@ def _plan_lines(out: Output, answer: dict[str, Any]) -> None:
         )
         reasons_table(out, answer["reasons"])
     needs = [(item["subject"], item["needed"]) for item in answer["allocations"]]
-    stored = ("volumes", "images", "kept_containers")
-    order = ("needed", "free", "allocated", "committed", *stored, "used_by_others", "onboarded")
-    totals = answer["totals"]
+    order = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
+    totals = cast("Mapping[str, answers.ResourcesView]", answer["totals"])
     needs += [(name.replace("_", " "), totals[name]) for name in order if name in totals]
-    out.table(
-        table(["", "cores", "memory", "disk", "gpus"], [[name, *_amount(part)] for name, part in needs])
-    )
+    out.table(amounts_table(needs))
 
 
-def _ports(ports: dict[str, Any]) -> str:
+def _ports(ports: answers.PlannedPorts) -> str:
     dynamic = [f"{ports['dynamic']} chosen by the node"] if ports["dynamic"] else []
     return ", ".join([*map(str, ports["static"]), *dynamic])
-
-
-def _amount(part: dict[str, Any]) -> list[str]:
-    sizes = [f"{part[name] / (1 << 30):.2f} GiB" for name in ("ram_bytes", "disk_bytes")]
-    return [f"{part['cpu_cores']:g}", *sizes, str(len(part["gpus"]))]

@@ -14,8 +14,8 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import DeploymentRow
 from deployments.spec.formats.compose_names import DOTENV, NAMES
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.session import Session
@@ -117,15 +117,15 @@ def exists(session: Session, deployment: str) -> bool:
     return True
 
 
-def own_deployment(session: Session, name: str) -> DeploymentRow:
+def own_deployment(session: Session, name: str) -> answers.DeploymentDetail | None:
     """Return the deployment that `apply` would change, or nothing. A name without an owner means one's own."""
     try:
         document = session.deployment(name)
     except Refusal as refusal:
         if refusal.status == 404 or refusal.code == "ambiguous":
-            return {}
+            return None
         raise
-    return {} if document["name"] == name and document["owner"] != session.get("/me/")["did"] else document
+    return None if document["name"] == name and document["owner"] != session.get("/me/")["did"] else document
 
 
 def refuse_anothers(session: Session, project: str) -> None:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.spec.ensemble.parse import Parsed, parse
 from deployments.spec.ensemble.problems import Mark, Problem, Report
 from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of
 from deployments.spec.ensemble.text.source import decode, read, read_stream
+from deployments.spec.formats.answers import Doubt
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.context import packed_by, there, with_contexts
 from dmsweb.cli.files.uploads import Uploads
@@ -48,7 +49,7 @@ def ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | No
     return text or ""
 
 
-def warned(session: Session, file: str, text: str, *, strict: bool) -> list[dict[str, str | int]]:
+def warned(session: Session, file: str, text: str, *, strict: bool) -> list[Doubt]:
     """Print the warnings about an ensemble to stderr, before any request to a site, and return them.
 
     With `strict`, raise Refusal if there are any. The command line decides this, because a site of an earlier release
@@ -62,7 +63,7 @@ def warned(session: Session, file: str, text: str, *, strict: bool) -> list[dict
     return [problem.document() for problem in parsed.doubts]
 
 
-def tell_volumes(session: Session, volumes: Iterable[Mapping[str, Any]]) -> None:
+def tell_volumes(session: Session, volumes: Iterable[answers.NamedVolume]) -> None:
     """Print to stderr which volumes are new and which exist already."""
     for one in volumes:
         similar = f"; {one['similar']} exists already: did you mean that one?" if one["similar"] else ""

@@ -4,47 +4,45 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Sequence
-from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import AllocationRow
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.listing import WIDTH, age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.overview import PORTS, only_ids, print_deployments, state_word
+from dmsweb.cli.deployment.overview import PORTS, only_ids, print_deployments
 from dmsweb.cli.deployment.project import exists, meant_with_services, project_here
-from dmsweb.cli.deployment.show import health_of, ports_of, round_of, where
+from dmsweb.cli.deployment.show import health_of, ports_of, round_of, state_word, where
 from node.pages.rules.states import word_of
 
-Row = AllocationRow
 UNENDED = frozenset({"pending", "running", "standby"})
 deployment_and_services = click.argument(
     "words", nargs=-1, metavar="[DEPLOYMENT] [SERVICE]...", shell_complete=deployment_names
 )
 
 
-def full_name(row: Row) -> str:
+def full_name(row: answers.Allocation) -> str:
     """Return `node.allocation`."""
     return f"{row['ensemble_node']}.{row['name']}"
 
 
-def instances(session: Session, deployment_id: str, *, replaced: bool = False) -> list[Row]:
+def instances(session: Session, deployment_id: str, *, replaced: bool = False) -> list[answers.Allocation]:
     """Return the instances that serve, in the order of `depends_on`; with `replaced` the others, too."""
-    more: dict[str, Any] = {"replaced": True} if replaced else {}
+    more = {"replaced": True} if replaced else {}
     return session.pages("/allocations/", deployment=deployment_id, ordering="level,name", **more)
 
 
-def is_called(row: Row, name: str) -> bool:
+def is_called(row: answers.Allocation, name: str) -> bool:
     """Return whether a name means an instance: its allocation, or the service of which that is a copy."""
     return name in (row["name"], full_name(row), row["id"], row.get("copy_of"))
 
 
-def chosen(rows: Sequence[Row], names: Sequence[str]) -> list[Row]:
+def chosen(rows: Sequence[answers.Allocation], names: Sequence[str]) -> list[answers.Allocation]:
     """Return the instances that the names mean, all without any. Raises Refusal for a name that means none."""
     for name in names:
         if not any(is_called(row, name) for row in rows):
@@ -58,7 +56,7 @@ def copies_of(session: Session, deployment: str, names: Sequence[str]) -> list[s
 
     The site says what is wrong with another name.
     """
-    rows: list[Row] = []
+    rows: list[answers.Allocation] = []
     with unless_lacking():  # a token may allow the behavior, and no list
         rows = instances(session, session.deployment(deployment)["id"]) if names else []
     rows.sort(key=lambda row: row["status"] != "running")
@@ -108,7 +106,7 @@ def ps(session: Session, words: tuple[str, ...], everything: bool, only_names: b
     session.show(document | {"allocations": rows}, people)
 
 
-def _cells(row: Row) -> list[str]:
+def _cells(row: answers.Allocation) -> list[str]:
     ended = row["status"] not in UNENDED
     detail = f"exit code {row['exit_code']}" if row["exit_code"] is not None else row["reason"]
     notes = [detail] if ended else [row["progress"] or row.get("awaits", ""), health_of(row)]

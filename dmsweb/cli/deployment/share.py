@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from dmsweb.cli.common.completion import deployment_names
@@ -23,18 +21,15 @@ def share(session: Session, deployment: str, name: str, level: str, stop: bool, 
         if name or stop:
             raise click.UsageError("--leave takes only the deployment; --stop ends the sharing with others")
         left = session.call("/dms/node/deployment/share/leave", {"ID": deployment})
-        session.show(left, lambda out: out.line(f"{left['Name']} is no longer shared with you"))
+        session.show(left, f"{left['Name']} is no longer shared with you")
         return
     if stop and not name:
         raise click.UsageError("--stop needs the name of a person or a team")
-    payload: dict[str, Any] = {"ID": deployment, "With": name} | ({} if stop else {"Level": level})
+    payload = {"ID": deployment, "With": name} | ({} if stop else {"Level": level})
     answer = session.call("/dms/node/deployment/share", payload)
 
     def people(out: Output) -> None:
         rows = [[one["Name"], "team" if one["Team"] else "person", one["Level"]] for one in answer["Shared"]]
-        if rows:
-            out.table(table(["shared with", "", "may"], rows))
-        else:
-            out.line(f"{deployment} is shared with nobody")
+        out.table(table(["shared with", "", "may"], rows), f"{deployment} is shared with nobody")
 
     session.show(answer, people)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 import click
 
 from capabilities.rules.product import DMS
-from deployments.spec.formats.answers import NEVER_HTTP, AllocationRow, GivenPort, Reason
+from deployments.spec.formats.answers import NEVER_HTTP, Doubt, GivenPort, Reason
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
@@ -17,11 +18,20 @@ from node.machine.rules.binding import written
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word, word_of
 
+if TYPE_CHECKING:
 
-def state_word(deployment: Mapping[str, Any]) -> str:
+    class Everything(answers.DeploymentDetail):
+        """A deployment with all that belongs to it."""
+
+        allocations: list[answers.Allocation]
+        events: list[answers.Event]
+        shares: list[answers.Share]
+
+
+def state_word(deployment: answers.Deployment) -> str:
     """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
     waits = bool(deployment.get("queue_place"))
-    return deployment_word(deployment["status"], deployment.get("outcome", ""), queued=waits)
+    return deployment_word(deployment["status"], deployment.get("outcome") or "", queued=waits)
 
 
 def sentence(reason: Reason) -> str:
@@ -33,31 +43,29 @@ def sentence(reason: Reason) -> str:
     return f"{text} ({needed} needed, {available} available)"
 
 
-def bid_row(bid: dict[str, Any]) -> dict[str, str]:
-    """Return a bid with its cost, the parts of the cost and its reasons as readable text."""
-    reasons = [bid["why"]] if bid["why"] else bid["reasons"]
-    return bid | {
-        "site_name": bid["site_name"] or "this site",
+def bid_row(bid: answers.Bid) -> dict[str, str]:
+    """Return the cost of a bid, the parts of the cost and its reasons as readable text."""
+    return {
         "cost": "" if bid["cost"] is None else f"{bid['cost']:.2f}",
         "terms": " ".join(f"{name} {value:.2f}" for name, value in bid["terms"].items()),
-        "why": "; ".join(map(sentence, reasons)),
+        "why": "; ".join(map(sentence, [bid["why"]] if bid["why"] else bid["reasons"])),
     }
 
 
-def where(allocation: AllocationRow) -> str:
+def where(allocation: answers.Machine) -> str:
     """Return the node of an allocation, with its site if that is another one and has a different name."""
-    node, site = str(allocation["node"]), str(allocation["site_name"])
+    node, site = allocation["node"], allocation["site_name"]
     return node if site in ("", node) else f"{node} of {site}"
 
 
-def round_of(allocation: AllocationRow) -> str:
+def round_of(allocation: answers.Allocation) -> str:
     """Return the `~ROUND` that names an instance which does not serve, else an empty text."""
     return (
         "" if allocation.get("current", True) else str(allocation["instance"]).removeprefix(allocation["id"])
     )
 
 
-def tell_placement(session: Session, warnings: list[Reason]) -> list[Reason]:
+def tell_placement(session: Session, warnings: list[Doubt]) -> list[Doubt]:
     """Print and return the site's warnings about the placement. Those about a line of the file were printed before."""
     found = [one for one in warnings if not one["line"]]
     for one in found:
@@ -65,29 +73,29 @@ def tell_placement(session: Session, warnings: list[Reason]) -> list[Reason]:
     return found
 
 
-def _warning_line(warning: Reason) -> str:
+def _warning_line(warning: Doubt) -> str:
     return f"warning: {warning['message']}; {warning['hint']}"
 
 
-def tell_public(session: Session, accepted: dict[str, Any]) -> list[dict[str, Any]]:
+def tell_public(session: Session, accepted: answers.NewDeploymentResponse) -> list[answers.PublicPort]:
     """Print and return the publications that a new deployment has taken over from its former version."""
-    found: list[dict[str, Any]] = accepted.get("Public") or []
+    found = accepted.get("Public") or []
     for one in found:
         session.output.log(_public_line(accepted["EnsembleID"], one))
     return found
 
 
-def _public_line(key: str, one: dict[str, Any]) -> str:
+def _public_line(key: str, one: answers.PublicPort) -> str:
     return f"public: {one['words']}; {DMS} publish {key[:8]} {one['allocation']} {one['port']} --to login ends that"
 
 
-def address_lines(session: Session, rows: Iterable[AllocationRow]) -> list[str]:
+def address_lines(session: Session, rows: Iterable[answers.Allocation]) -> list[str]:
     """Return the web addresses of the running services. Each leads through the site's login."""
     pages = {
         (row.get("copy_of") or row["name"].rpartition(".")[2], port): row["deployment_id"]
         for row in rows
         if row["status"] == "running" and row["type"] == "service"
-        for port in row.get("exposed", ())
+        for port in map(int, row.get("exposed", "").split())
         if port not in NEVER_HTTP
     }
     return [
@@ -96,7 +104,7 @@ def address_lines(session: Session, rows: Iterable[AllocationRow]) -> list[str]:
     ]
 
 
-def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
+def parts_table(out: Output, parts: list[answers.Share]) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
         [
@@ -182,19 +190,19 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
 
 def everything(
     session: Session, deployment: str, *, replaced: bool = False, standbys: bool = False
-) -> dict[str, Any]:
+) -> Everything:
     """Return a deployment with all its `allocations` (named `node.allocation`), `events` and `shares`."""
     document = session.deployment(deployment)
-    asked: dict[str, Any] = {"replaced": True} if replaced else {"standbys": True} if standbys else {}
+    asked = {"replaced": True} if replaced else {"standbys": True} if standbys else {}
     allocations = session.pages("/allocations/", deployment=document["id"], ordering="level", **asked)
     for item in allocations:
         item["name"] = f"{item['ensemble_node']}.{item['name']}"
     events = session.pages(f"/deployments/{document['id']}/events/")
     parts = session.pages("/shares/", deployment=document["id"])
-    return document | {"allocations": allocations, "events": events, "shares": parts}
+    return {**document, "allocations": allocations, "events": events, "shares": parts}
 
 
-def health_of(item: AllocationRow) -> str:
+def health_of(item: answers.Allocation) -> str:
     """Return the health of an allocation, with the last answer of its check unless it is healthy."""
     if item["health"] in ("", "healthy"):
         return str(item["health"])

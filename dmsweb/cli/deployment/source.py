@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.names import NAME_MAX, name_of
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.ensemble.problems import Problem
+from deployments.spec.formats.answers import Doubt
 from deployments.spec.translate import LEFT_OUT, Outline, Translation, services_of
 from deployments.spec.translate.allowed import allowance_of, with_one_command
 from dmsweb.cli.common.lacking import if_answered
@@ -73,7 +74,7 @@ def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def text_of(
     session: Session, source: Source, uploads: Uploads | None = None, *, strict: bool
-) -> tuple[str, list[dict[str, str | int]]]:
+) -> tuple[str, list[Doubt]]:
     """Return the ensemble and its warnings, after printing them. Raises Refusal if the files are invalid.
 
     `uploads` gets what must be uploaded before the ensemble is deployed.
@@ -126,9 +127,7 @@ def outline_here(session: Session, source: Source | None = None) -> Outline | No
     return Outline(name_of(ensemble), tuple(ensemble.allocations))
 
 
-def _told(
-    session: Session, name: str, done: Translation, *, strict: bool
-) -> tuple[str, list[dict[str, str | int]]]:
+def _told(session: Session, name: str, done: Translation, *, strict: bool) -> tuple[str, list[Doubt]]:
     """Print what differs from compose, and return the ensemble. Raises Refusal if there is none."""
     if done.text is None:
         raise Refusal(

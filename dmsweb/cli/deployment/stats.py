@@ -7,10 +7,11 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any
+from typing import Final
 
 import click
 
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
@@ -18,7 +19,7 @@ from dmsweb.cli.deployment.waiting import TERMINAL
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import word_of
 
-STATS = "/dms/node/allocation/stats"
+STATS: Final = "/dms/node/allocation/stats"
 LOOK_S = 1.0
 HEADERS = (
     "deployment", "allocation", "cpu", "of", "memory", "of", "net in", "net out", "read", "write", "disk", "pids",
@@ -49,12 +50,12 @@ def stats(session: Session, deployment: str, watch: bool) -> None:
         print_figures(session.output, answer)
 
 
-def everything(session: Session, deployment: str) -> dict[str, Any]:
+def everything(session: Session, deployment: str) -> answers.AllocationStatsResponse:
     """Return the response of the behavior with the allocations of all pages."""
     return session.whole(STATS, "Allocations", EnsembleID=deployment)
 
 
-def samples(session: Session, deployment: str) -> Iterator[dict[str, Any]]:
+def samples(session: Session, deployment: str) -> Iterator[answers.AllocationStatsResponse]:
     """Yield the response now and after each new sample, until no allocation of the deployment can run any more."""
     seen: str | None = ""
     while True:
@@ -72,14 +73,14 @@ def samples(session: Session, deployment: str) -> Iterator[dict[str, Any]]:
         time.sleep(LOOK_S)
 
 
-def _over(session: Session, deployment: str, answer: dict[str, Any]) -> bool:
+def _over(session: Session, deployment: str, answer: answers.AllocationStatsResponse) -> bool:
     if answer["Allocations"]:
         return all(one["status"] in OVER for one in answer["Allocations"])
     # The deployment has no allocations: it was not placed yet, or it never will be.
     return session.call("/dms/node/deployment/status", {"ID": deployment})["Status"] in TERMINAL
 
 
-def print_figures(out: Output, answer: dict[str, Any]) -> None:
+def print_figures(out: Output, answer: answers.AllocationStatsResponse) -> None:
     """Print one line for each allocation, and one for each of its GPUs."""
     names = _names(answer["Allocations"])
     rows = [[*names[one["id"]], *_row(one)] for one in answer["Allocations"]]
@@ -89,7 +90,7 @@ def print_figures(out: Output, answer: dict[str, Any]) -> None:
             out.line(f"  {' '.join(names[one['id']])}  GPU {gpu['index']} {gpu['model']}: {_gpu(gpu)}")
 
 
-def _row(one: dict[str, Any]) -> list[str]:
+def _row(one: answers.AllocationUsage) -> list[str]:
     percent = one["cpu_percent"]
     return [
         word_of(one["status"]) if one["at"] is None else "-" if percent is None else f"{percent:.1f} %",
@@ -105,7 +106,7 @@ def _row(one: dict[str, Any]) -> list[str]:
     ]
 
 
-def _names(allocations: list[dict[str, Any]]) -> dict[str, tuple[str, str]]:
+def _names(allocations: list[answers.AllocationUsage]) -> dict[str, tuple[str, str]]:
     """Return the words that name each allocation for `exec` and `logs`; deployments of the same name get their ids."""
     called = {one["deployment_id"]: one.get("deployment_full_name", one["deployment"]) for one in allocations}
     uses = Counter(called.values())
@@ -113,7 +114,7 @@ def _names(allocations: list[dict[str, Any]]) -> dict[str, tuple[str, str]]:
     return {one["id"]: (words[one["deployment_id"]], one["name"]) for one in allocations}
 
 
-def _gpu(gpu: dict[str, Any]) -> str:
+def _gpu(gpu: answers.GpuPortion) -> str:
     busy = "" if gpu["busy_percent"] is None else f"{gpu['busy_percent']:.0f} % busy, "
     own = gpu["vram_used_bytes"]
     memory = f"{_size(gpu['vram_used_by_all_bytes'])} used by all" if own is None else _size(own)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, about, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
+from dmsweb.cli.deployment.image import size
 from dmsweb.cli.deployment.waiting import rest
 
 volume = verbs(
@@ -20,24 +22,28 @@ volume = verbs(
 )
 
 
-def size(bytes_: int) -> str:
-    """Return a size for people."""
-    return f"{bytes_ / (1 << 20):,.1f} MiB"
-
-
-def _content(item: Mapping[str, Any]) -> str:
+def _content(item: answers.VolumeItem) -> str:
     if item.get("Missing"):
         return "files gone"
     return "unknown" if item.get("Site") and not item.get("MeasuredAt") else size(item["UsedBytes"])
 
 
-def _owner(item: Mapping[str, Any]) -> str:
-    return str(item["OwnerName"] or "unknown") + (" (and others)" if item.get("Disputed") else "")
+def _owner(item: answers.VolumeItem) -> str:
+    return (item["OwnerName"] or "unknown") + (" (and others)" if item.get("Disputed") else "")
 
 
-def _others(item: Mapping[str, Any]) -> list[str]:
+def _others(item: answers.VolumeItem) -> list[str]:
     count = item.get("Others", 0)
     return [f"{count} other{'s' if count > 1 else ''}"] if count else []
+
+
+def _row(item: answers.VolumeItem) -> list[str]:
+    marks = (" (unnamed)" if item.get("Unnamed") else "") + (
+        " (being copied)" if item.get("HalfMade") else ""
+    )
+    users = [*(name[:8] + name[64:] for name in item["MountedBy"]), *item.get("Later", ()), *_others(item)]
+    cells = [item["Name"] + marks, _content(item), item["Node"], _owner(item), item["Team"]]
+    return [*cells, ", ".join(users) or "-", str(item.get("ID", ""))]
 
 
 @verb(
@@ -46,40 +52,15 @@ def _others(item: Mapping[str, Any]) -> list[str]:
     group=volume,
 )
 @click.option("--node", default="", metavar="NAME", help="Only volumes on this node.")
-def listing(session: Session, node: str) -> None:
-    """Invoke /dms/node/volume/list."""
-    answer = session.call("/dms/node/volume/list", about(node))
-
-    def people(out: Output) -> None:
-        rows = [
-            [
-                item["Name"]
-                + (" (unnamed)" if item.get("Unnamed") else "")
-                + (" (being copied)" if item.get("HalfMade") else ""),
-                _content(item),
-                item["Node"],
-                _owner(item),
-                item["Team"],
-                ", ".join(
-                    [
-                        *(name[:8] + name[64:] for name in item["MountedBy"]),
-                        *item.get("Later", ()),
-                        *_others(item),
-                    ]
-                )
-                or "-",
-                str(item.get("ID", "")),
-            ]
-            for item in answer["Volumes"]
-        ]
-        if not rows:
-            out.line(f"no volumes; one begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE")
-            return
-        out.table(table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
-        count = answer["Total"]
-        out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {size(answer['UsedBytes'])}")
-
-    session.show(answer, people)
+@says("/dms/node/volume/list", Node="node")
+def listing(out: Output, answer: answers.VolumeListResponse) -> None:
+    rows = [_row(item) for item in answer["Volumes"]]
+    if not rows:
+        out.line(f"no volumes; one begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE")
+        return
+    out.table(table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
+    count = answer["Total"]
+    out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {size(answer['UsedBytes'])}")
 
 
 _NUMBER = click.option(
@@ -120,7 +101,6 @@ def which(function: Callable[..., None]) -> Callable[..., None]:
 @verb("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
 @which
 def show(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
-    """Invoke /dms/node/volume/info."""
     payload = named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/info", about(node, payload))
 
@@ -170,11 +150,10 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
 )
 @which
 def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
-    """Invoke /dms/node/volume/delete."""
     payload = named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/delete", about(node, payload))
     text = f"{name} on {answer['Node']} is deleted; {size(answer['UsedBytes'])} will be free in a moment"
-    session.show(answer, lambda out: out.line(text))
+    session.show(answer, text)
 
 
 @verb(
@@ -188,10 +167,9 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
 @click.option("--as", "new_name", default="", metavar="NAME", help="Its name from now on.")
 @_NUMBER
 def assign(session: Session, name: str, to: str, node: str, new_name: str, number: int | None) -> None:
-    """Invoke /dms/node/volume/assign."""
     answer = session.call("/dms/node/volume/assign", about(node, named(name, number, To=to, As=new_name)))
     text = f"{answer['Name']} on {answer['Node']} belongs to {answer['OwnerName']}"
-    session.show(answer, lambda out: out.line(text))
+    session.show(answer, text)
 
 
 @verb(
@@ -241,11 +219,11 @@ def copy(
     session.show(item, people)
 
 
-def _progress(item: Mapping[str, Any]) -> str:
+def _progress(item: answers.CopyItem) -> str:
     return f"{item['State'].replace('_', ' ')}, {size(item['SentBytes'])} sent of {size(item['TotalBytes'])}"
 
 
-def copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
+def copied(session: Session, item: answers.CopyItem) -> answers.CopyItem:
     """Print the progress of a copy until it is whole, and return it. Raise Refusal if it ends otherwise."""
     told, began = "", time.monotonic()
     while item["State"] != "done":
@@ -266,40 +244,23 @@ def copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
     help="List the newest copies of volumes, also moves and restores, with their progress.",
     group=volume,
 )
-def copies(session: Session) -> None:
-    """Invoke /dms/node/volume/copy/list."""
-    answer = session.call("/dms/node/volume/copy/list")
-
-    def people(out: Output) -> None:
-        rows = [
-            [
-                str(item["ID"]),
-                f"{item['Source']} on {item['SourceNode']}"
-                if item["Source"]
-                else "(a backup)"
-                if item.get("Restores")
-                else "(deleted)",
-                (f"{item['File']} in " if item.get("File") else "")
-                + f"{item['Name']} on {item['Node']}"
-                + (" (move)" if item["Moves"] else ""),
-                _progress(item),
-                item["Reason"] or (item["LeftOut"] and f"left out: {item['LeftOut']}"),
-            ]
-            for item in answer["Copies"]
-        ]
-        if rows:
-            out.table(table(["id", "volume", "copy", "state", "note"], rows))
-        else:
-            out.line(f"no copies; begin one: {DMS} volume copy NAME --to MACHINE")
-
-    session.show(answer, people)
+@lists(
+    "/dms/node/volume/copy/list", "Copies", empty=f"no copies; begin one: {DMS} volume copy NAME --to MACHINE"
+)
+def copies(item: answers.CopyItem) -> Cells:
+    gone = "(a backup)" if item.get("Restores") else "(deleted)"
+    file = f"{item['File']} in " if item.get("File") else ""
+    return {
+        "id": str(item["ID"]),
+        "volume": f"{item['Source']} on {item['SourceNode']}" if item["Source"] else gone,
+        "copy": f"{file}{item['Name']} on {item['Node']}" + (" (move)" if item["Moves"] else ""),
+        "state": _progress(item),
+        "note": item["Reason"] or (item["LeftOut"] and f"left out: {item['LeftOut']}"),
+    }
 
 
 @verb("cancel", help="End the copying of a volume, and delete what has arrived.", group=volume)
 @click.argument("number", type=click.IntRange(1))
-def cancel(session: Session, number: int) -> None:
-    """Invoke /dms/node/volume/copy/cancel."""
-    item = session.call("/dms/node/volume/copy/cancel", {"ID": number})
-    session.show(
-        item, lambda out: out.line(f"copy {number} to {item['Name']} on {item['Node']}: {item['State']}")
-    )
+@says("/dms/node/volume/copy/cancel", ID="number")
+def cancel(answer: answers.CopyItem, number: int) -> str:
+    return f"copy {number} to {answer['Name']} on {answer['Node']}: {answer['State']}"

@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import shlex
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import AllocationRow, DeploymentRow
 from deployments.spec.formats.results import lost
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import address_lines, next_step, state_word, tell_placement
 from dmsweb.pages.wording.rules.terms import without_groups
+
+if TYPE_CHECKING:
+
+    class Awaited(answers.DeploymentDetail, total=False):
+        """A deployment after a wait. `unwell` are its services that have failed too often."""
+
+        timed_out: bool
+        unwell: list[answers.Allocation]
+
 
 TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
@@ -73,7 +82,12 @@ def _group_of(allocation_id: str | None) -> list[str]:
     return [allocation_id.partition("_")[2].partition(".")[0]] if allocation_id else []
 
 
-def wait_for(session: Session, deployment_id: str, timeout_s: float, told: int = 0) -> DeploymentRow:
+def events_so_far(session: Session, deployment_id: str) -> int:
+    """Return the length of a deployment's timeline."""
+    return int(session.get(f"/deployments/{deployment_id}/events/", limit=1)["total"])
+
+
+def wait_for(session: Session, deployment_id: str, timeout_s: float, told: int = 0) -> Awaited:
     """Wait for a deployment as `_wait` does, and show its steps but the first `told` ones."""
     steps = Steps(session, deployment_id, told)
     document = _wait(session, deployment_id, timeout_s, steps)
@@ -81,7 +95,7 @@ def wait_for(session: Session, deployment_id: str, timeout_s: float, told: int =
     return document
 
 
-def _wait(session: Session, deployment_id: str, timeout_s: float, steps: Steps) -> DeploymentRow:
+def _wait(session: Session, deployment_id: str, timeout_s: float, steps: Steps) -> Awaited:
     """Poll until all services of the deployment are up, one has failed too often, or the deployment has ended.
 
     Returns the deployment as last seen. `timed_out` is added if the time was over, and `unwell` holds the services that
@@ -90,7 +104,7 @@ def _wait(session: Session, deployment_id: str, timeout_s: float, steps: Steps) 
     began = time.monotonic()
     limit = began + timeout_s
     while True:
-        document = session.deployment(deployment_id)
+        document = cast("Awaited", session.deployment(deployment_id))
         steps.tell()
         if document["status"] in TERMINAL:
             return document
@@ -159,23 +173,27 @@ def rest(began: float) -> None:
     time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - began) / 30)))
 
 
-def last_lines(session: Session, document: DeploymentRow) -> None:
+def last_lines(session: Session, document: Awaited) -> None:
     """Print to stderr the last log lines of the allocations that have failed or do not come up."""
     rows = document.get("unwell") or [
         row for row in _allocations(session, document["id"]) if row["status"] == "failed"
     ]
     for row in rows[:3]:
-        safe = Safe()
-        try:
-            chunks = session.stream(f"/allocations/{row['id']}/logs/", tail=LINES_SHOWN)
-            text = b"".join(safe.text(chunk) for chunk in chunks).decode("utf-8", "replace").rstrip()
-        except Refusal as refusal:
-            text = f"(its log cannot be read: {refusal.detail})"
-        name = row["name"]
-        session.output.log(f"== last lines of {name}\n{text}" if text else f"== {name} has written nothing")
+        tell_log_end(session, row["id"], row["name"])
 
 
-def tell_results(session: Session, document: DeploymentRow) -> bool:
+def tell_log_end(session: Session, instance: str, name: str) -> None:
+    """Print to stderr the last log lines of an instance, under its name."""
+    safe = Safe()
+    try:
+        chunks = session.stream(f"/allocations/{instance}/logs/", tail=LINES_SHOWN)
+        text = b"".join(safe.text(chunk) for chunk in chunks).decode("utf-8", "replace").rstrip()
+    except Refusal as refusal:
+        text = f"(its log cannot be read: {refusal.detail})"
+    session.output.log(f"== last lines of {name}\n{text}" if text else f"== {name} has written nothing")
+
+
+def tell_results(session: Session, document: answers.DeploymentDetail) -> bool:
     """Say how to get the results that the allocations of an ended deployment have left. False if some are lost."""
     if document["status"] not in TERMINAL:
         return True
@@ -183,10 +201,10 @@ def tell_results(session: Session, document: DeploymentRow) -> bool:
     # The newest come first, and each attempt has left its own.
     told: set[str] = set()
     for event in session.pages("/events/", deployment=document["id"], kind="results"):
-        if event["allocation_id"] in told:
+        if (key := event["allocation_id"] or "") in told:
             continue
-        told.add(event["allocation_id"])
-        name = event["allocation_id"].rpartition(".")[2]
+        told.add(key)
+        name = key.rpartition(".")[2]
         for place in filter(None, event["data"]["places"]):
             source = shlex.quote(f"{document['id'][:8]}/{name}:{place}")
             session.output.log(f"results: {DMS} cp {source} .")
@@ -196,22 +214,22 @@ def tell_results(session: Session, document: DeploymentRow) -> bool:
     return whole
 
 
-def _services(session: Session, deployment_id: str) -> list[AllocationRow]:
+def _services(session: Session, deployment_id: str) -> list[answers.Allocation]:
     return [row for row in _allocations(session, deployment_id) if row["type"] == "service"]
 
 
-def _allocations(session: Session, deployment_id: str) -> list[AllocationRow]:
+def _allocations(session: Session, deployment_id: str) -> list[answers.Allocation]:
     return session.pages("/allocations/", deployment=deployment_id)
 
 
-def _is_up(row: AllocationRow) -> bool:
+def _is_up(row: answers.Allocation) -> bool:
     """Return whether a service is up or has ended. Release 0.1 does not send `up_at`; there, running counts as up."""
     if row.get("restart_why"):  # its facts may still be those of the attempt before
         return False
     return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at", True) is not None)
 
 
-def _given_up(row: AllocationRow) -> bool:
+def _given_up(row: answers.Allocation) -> bool:
     return bool(
         (row["status"] == "failed" and not row.get("restart_why"))
         or row.get("early_ends", 0) >= EARLY_ENDS_MAX

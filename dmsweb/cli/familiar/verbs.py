@@ -12,9 +12,8 @@ from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.overview import state_word
 from dmsweb.cli.deployment.services import instances
-from dmsweb.cli.deployment.show import everything
+from dmsweb.cli.deployment.show import everything, state_word
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
 from dmsweb.cli.help.text import help_of_all
 
@@ -63,7 +62,7 @@ def version(session: Session) -> None:
         nodes = session.pages("/nodes/")
         machines = {node["name"]: node["release"] for node in nodes if node.get("release")}
     lines = [f"dms {own_version()}", *(f"machine {name}: {release}" for name, release in machines.items())]
-    session.show({"version": own_version(), "machines": machines}, lambda out: out.line("\n".join(lines)))
+    session.show({"version": own_version(), "machines": machines}, "\n".join(lines))
 
 
 @verb("help", help="Explain a command.")
@@ -81,4 +80,4 @@ def help_(session: Session, words: tuple[str, ...], everything: bool) -> None:
         assert command is not None
         ctx = click.Context(command, parent=ctx, info_name=name)
     text = help_of_all(ctx) if everything and not words else ctx.get_help()
-    session.show({"help": text}, lambda out: out.line(text))
+    session.show({"help": text}, text)

@@ -14,7 +14,6 @@ from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.scan import Scanned, scan
 
-FILES = "/dms/node/deployment/files"
 AT_ONCE = 3
 # The chunks of one request. As much waits in memory for each request, and for as many that follow.
 GROUP_BYTES = 16 * MIB
@@ -46,7 +45,7 @@ def upload(
                 owned=owned,
                 for_image=for_image,
             )
-        patiently(lambda: session.call(f"{FILES}/complete", {"Bundle": found.digest}))
+        patiently(lambda: session.call("/dms/node/deployment/files/complete", {"Bundle": found.digest}))
     for text in found.left_out:
         session.output.log(f"{name}: left out: {text}")
     if sender.sent > MIB:
@@ -106,7 +105,9 @@ class Sender:
         if self._unasked:
             self._unasked -= 1
             return list(group)
-        answer = patiently(lambda: self._session.call(f"{FILES}/missing", {"Parts": list(group)}))
+        answer = patiently(
+            lambda: self._session.call("/dms/node/deployment/files/missing", {"Parts": list(group)})
+        )
         found: list[str] = answer["Missing"]
         self._lacked = min(2 * self._lacked + 1, UNASKED_MAX) if len(found) == len(group) else 0
         self._unasked = self._lacked
@@ -120,7 +121,7 @@ class Sender:
 
             def send() -> None:
                 body = (piece for digest in missing for piece in (frame(group[digest]), group[digest]))
-                self._session.client.carry(f"{FILES}/add", body=body, size=size).close()
+                self._session.client.carry("/dms/node/deployment/files/add", body=body, size=size).close()
 
             patiently(send)
             self._progress.add(sum(missing.values()))

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, about, verb
-from dmsweb.cli.deployment.volume import copied, named, size, volume, which
+from dmsweb.cli.deployment.image import size
+from dmsweb.cli.deployment.volume import copied, named, volume, which
 from dmsweb.cli.deployment.waiting import rest
 
 __all__ = ["volume", "volumes_save"]
@@ -44,7 +45,7 @@ def backup(
     """Invoke /dms/node/volume/backup, or /dms/node/volume/backup/choose."""
     payload = about(node, named(name, number, Owner=owner))
     if left_out is not None:
-        state = session.call(f"{SAVE}/choose", {**payload, "LeftOut": left_out})
+        state = session.call("/dms/node/volume/backup/choose", {**payload, "LeftOut": left_out})
         by = state["LeftOutBy"]
         text = f"{by} leaves {name} out of the site's backups" if by else f"the site's backups have {name}"
     elif wait:
@@ -53,14 +54,14 @@ def backup(
     else:
         state = session.call(SAVE, payload)
         text = f"{name} is being saved; {DMS} volume backups {name} lists it then"
-    session.show(state, lambda out: out.line(text))
+    session.show(state, text)
 
 
-def _words(state: Mapping[str, Any]) -> str:
+def _words(state: answers.VolumeBackupState) -> str:
     return f"the volume {state['Name']} is saved as backup {state['Newest']}"
 
 
-def _saved(session: Session, state: dict[str, Any]) -> dict[str, Any]:
+def _saved(session: Session, state: answers.VolumeBackupState) -> answers.VolumeBackupState:
     """Return the state of a volume once its backup has ended. Raise Refusal if that has failed."""
     began = time.monotonic()
     while state["Saving"]:
@@ -73,7 +74,7 @@ def _saved(session: Session, state: dict[str, Any]) -> dict[str, Any]:
 
 def volumes_save(session: Session, deployment_id: str) -> None:
     """Back up the volumes to which a deployment writes, and wait for that. Raise Refusal if one fails."""
-    states = session.call(f"{SAVE}/deployment", {"Deployment": deployment_id})["Volumes"]
+    states = session.call("/dms/node/volume/backup/deployment", {"Deployment": deployment_id})["Volumes"]
     session.output.log(
         f"saving {', '.join(one['Name'] for one in states)}"
         if states
@@ -91,8 +92,11 @@ def volumes_save(session: Session, deployment_id: str) -> None:
 )
 def backups(session: Session, name: str, files: int | None, path: str) -> None:
     """Invoke /dms/node/volume/list/backups, or /dms/node/volume/restore/files."""
+    answer: answers.BackupFilesResponse | answers.VolumeBackupsResponse
     if files:
-        answer = session.call(f"{RESTORE}/files", {"Backup": files, "Path": path, "Limit": MOST})
+        answer = session.call(
+            "/dms/node/volume/restore/files", {"Backup": files, "Path": path, "Limit": MOST}
+        )
         head, nothing = ["path", "type", "bytes", "modified"], "the folder is empty"
         rows = [
             [one["Path"], one["Type"], str(one["SizeBytes"]), moment(one["ModifiedAt"])]
@@ -106,7 +110,7 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
             [
                 *(str(one["ID"]), one["Name"], one["Node"] or "-", one["OwnerName"] or "unknown"),
                 moment(one["CreatedAt"]),
-                "-" if one["SizeBytes"] is None else size(one["SizeBytes"]),
+                size(one["SizeBytes"]) if "SizeBytes" in one else "-",
                 REASONS.get(one["Reason"], one["Reason"]),
             ]
             for one in answer["Backups"]
@@ -155,10 +159,12 @@ def restore(session: Session, name: str, number: int | None, replace: bool, wait
     text = f"{what} is {'' if wait else 'being '}restored from backup {chosen['ID']} of {moment(chosen['CreatedAt'])}"
     more = "" if wait else f"; {DMS} volume copies shows copy {item['ID']}"
     lacks = f"\nleft out: {item['LeftOut']}" if item["LeftOut"] else ""
-    session.show(item, lambda out: out.line(text + more + lacks))
+    session.show(item, text + more + lacks)
 
 
-def _chosen(listed: list[dict[str, Any]], name: str, number: int | None) -> dict[str, Any]:
+def _chosen(
+    listed: list[answers.VolumeBackupItem], name: str, number: int | None
+) -> answers.VolumeBackupItem:
     """Return the backup with this number, or the newest one if all are of one volume."""
     hint = f"{DMS} volume backups {name} lists them, and --backup NUMBER chooses one"
     found = [one for one in listed if number in (None, one["ID"])]

@@ -5,19 +5,19 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
+from dmsweb.cli.common.options import Command
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 STATUS: Final = "/dms/backup/status"
 LOOK_S: Final = 0.5
 SET_TIMEOUT_S: Final = 120.0
@@ -78,7 +78,6 @@ def asked(what: str) -> str:
 @click.option("--keep-weekly", type=KEEP, metavar="N", help="Keep the last backup of N weeks; 4 at first.")
 @click.option("--keep-monthly", type=KEEP, metavar="N", help="Keep the last backup of N months; 6 at first.")
 def set_(session: Session, address: str, **options: Any) -> None:
-    """Invoke /dms/backup/set."""
     given = admission(address, *(options.pop(name) for name in ("key_file", "region", "ssh_key", "host_key")))
     given |= {"address": address, "password": given.pop("key"), "private_key": given.pop("ssh_key")}
     wanted = {name: value for name, value in given.items() if value} | options
@@ -129,14 +128,12 @@ def status(session: Session) -> None:
 @verb("now", group=backups, help="Back up the site and its volumes now.")
 @detach
 def now(session: Session, detach: bool) -> None:
-    """Invoke /dms/backup/start."""
     _follow(session, session.call("/dms/backup/start"), detach)
 
 
 @verb("prove", group=backups, help="Restore backups into a scratch place, and compare them.")
 @detach
 def prove(session: Session, detach: bool) -> None:
-    """Invoke /dms/backup/prove."""
     _follow(session, session.call("/dms/backup/prove"), detach)
 
 
@@ -149,7 +146,7 @@ def key(session: Session) -> None:
     from node.backup.selectors import location_of, repository_get
 
     found = location_of(repository_get())
-    session.show({"Address": found.address, "Password": found.key}, lambda out: out.line(found.key))
+    session.show({"Address": found.address, "Password": found.key}, found.key)
 
 
 @verb("remove", group=backups, help="End the backups. The site forgets the repository, whose files stay.")
@@ -157,12 +154,11 @@ def key(session: Session) -> None:
     "--forget-key", is_flag=True, help="Accept that only your copy of the key opens them afterwards."
 )
 def remove(session: Session, forget_key: bool) -> None:
-    """Invoke /dms/backup/remove."""
     if not forget_key:
         raise click.UsageError("the site would forget the key of the backups; keep it, and give --forget-key")
     answer = session.call("/dms/backup/remove")
     lines = filter(None, ("the site makes no more backups", answer.get("LeftBehind")))
-    session.show(answer, lambda out: out.line("\n".join(lines)))
+    session.show(answer, "\n".join(lines))
 
 
 def minute(moment: str) -> str:
@@ -170,7 +166,7 @@ def minute(moment: str) -> str:
     return f"{moment[:16].replace('T', ' ')} UTC"
 
 
-def _settings_lines(out: Output, stored: Mapping[str, Any]) -> None:
+def _settings_lines(out: Output, stored: answers.BackupSettings) -> None:
     following = f"; next: {minute(stored['NextBackup'])}" if "NextBackup" in stored else ""
     out.line(f"address:  {stored['Address']}")
     out.line(f"schedule: {stored['Words']}{following}")
@@ -179,7 +175,7 @@ def _settings_lines(out: Output, stored: Mapping[str, Any]) -> None:
     )
 
 
-def _follow(session: Session, run: dict[str, Any], detach: bool) -> None:
+def _follow(session: Session, run: answers.BackupRunItem, detach: bool) -> None:
     """Print the steps of a run until it ends; exit with 1 if it fails."""
     said = ""
     while not detach and not run.get("EndedAt"):

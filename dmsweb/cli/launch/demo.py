@@ -15,6 +15,7 @@ import click
 
 from capabilities.rules.product import DMS, ROOT
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import next_step
@@ -84,7 +85,7 @@ def _port_taken(session: Session) -> bool:
 
 
 def _executor(
-    reported: Mapping[str, Mapping[str, Any]], say: Callable[[str], None], *, was_running: bool
+    reported: Mapping[str, answers.ExecutorReport], say: Callable[[str], None], *, was_running: bool
 ) -> str:
     """Return the executor for the example. Refusal with one step that helps if the node has none."""
     docker, sandbox = reported.get("docker", {}), reported.get("process", {})
@@ -156,14 +157,14 @@ def _log(session: Session, deployment_id: str) -> str:
         if refusal.code != "not_found":
             raise
         return ""
-    return str(answer["Stdout"])
+    return answer["Stdout"]
 
 
-def _node(session: Session) -> dict[str, Any]:
+def _node(session: Session) -> answers.Node:
     """Return the site's node as soon as its worker has reported its executors."""
     limit = time.monotonic() + FACTS_TIMEOUT_S
     while True:
-        items: list[dict[str, Any]] = session.get("/nodes/")["items"]
+        items = session.get("/nodes/")["items"]
         if items and items[0]["executors"]:
             return items[0]
         if time.monotonic() > limit:

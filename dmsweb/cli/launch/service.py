@@ -73,10 +73,7 @@ def upgrade(session: Session) -> None:
     from dmsweb.launch.service.installation import upgrade
 
     answer = _done(lambda: upgrade(session.output.log))
-    session.show(
-        answer,
-        lambda out: out.line(f"the service runs release {answer['release']} (before: {answer['before']})"),
-    )
+    session.show(answer, f"the service runs release {answer['release']} (before: {answer['before']})")
 
 
 @verb(
@@ -91,10 +88,7 @@ def uninstall(session: Session, purge: bool, yes: bool) -> None:
     if purge and not yes:
         click.confirm("Delete the site with its keys, deployments and volumes?", abort=True, err=True)
     answer = _done(lambda: uninstall(session.output.log, purge=purge))
-    session.show(
-        answer,
-        lambda out: out.line("removed" if purge else f"removed; the data is in {answer['home']}"),
-    )
+    session.show(answer, "removed" if purge else f"removed; the data is in {answer['home']}")
 
 
 def _done(work: Any) -> dict[str, Any]:

@@ -16,6 +16,7 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
@@ -82,7 +83,7 @@ def up(
     before = control.status(home)
     _counts_set({"web": web, "worker": workers}, [entry["name"] for entry in before["processes"]])
     if before["ready"]:
-        session.show(before, lambda out: out.line(f"already running: {before['url']}"))
+        session.show(before, f"already running: {before['url']}")
         return
     if port is None:
         port = _wanted_port()
@@ -140,7 +141,7 @@ def down(session: Session) -> None:
     """Ask the processes to stop, and wait until they have ended."""
     stopped = control.stop(session.home)
     said = f"the site in {session.home.root} {'is stopped' if stopped else 'was not running'}"
-    session.show({"stopped": stopped}, lambda out: out.line(said))
+    session.show({"stopped": stopped}, said)
 
 
 @verb("status", help="Show the site's processes and identity, even while it is down.", here=True)
@@ -183,11 +184,11 @@ def status(session: Session) -> None:
     session.show(document, people)
 
 
-def _nodes(session: Session, document: dict[str, Any]) -> list[dict[str, Any]]:
+def _nodes(session: Session, document: dict[str, Any]) -> list[answers.Node]:
     if not document["ready"] or session.url:
         return []
     with if_answered(session.output, "the machines of the site are not known"):
-        return list(session.get("/nodes/")["items"])
+        return session.get("/nodes/")["items"]
     return []
 
 

@@ -109,7 +109,7 @@ def status(session: Session) -> None:
     """Show the test-bed. Without one, the lists are empty."""
     state = load(folder_of(session.home))
     if state is None:
-        session.show({"sites": [], "workers": []}, lambda out: out.line("no test-bed is running"))
+        session.show({"sites": [], "workers": []}, "no test-bed is running")
         return
     _show(session, state)
 
@@ -164,7 +164,7 @@ def kill(session: Session, name: str, machine: bool, only_engine: bool) -> None:
         one = bed.named(state, name)
         (site.kill_machine if machine else engine.kill if only_engine else site.kill)(one)
     what = f"the engine of {name}" if only_engine else name
-    session.show({"killed": name, "machine": machine}, lambda out: out.line(f"killed {what}"))
+    session.show({"killed": name, "machine": machine}, f"killed {what}")
 
 
 @verb("readdress", help="Give a site, or its router, another address, and restart the site.", group=testbed)
@@ -175,7 +175,7 @@ def readdress(session: Session, name: str) -> None:
         state = loaded(folder_of(session.home))
         state = bed.readdress(state, bed.named(state, name))
         document = site.document(state.plan, bed.named(state, name), state.engines)
-    session.show(document, lambda out: out.line(f"{name} is {document['state']} {document['url']}"))
+    session.show(document, f"{name} is {document['state']} {document['url']}")
 
 
 @verb("start", help="Start a killed site or worker again, with its old home.", group=testbed)
@@ -189,7 +189,7 @@ def start(session: Session, name: str) -> None:
         if document["state"] == "down" or not document["engine"]:
             bed.site_start(state, one)
         document = site.document(state.plan, one, state.engines)
-    session.show(document, lambda out: out.line(f"{name} is {document['state']} {document['url']}".rstrip()))
+    session.show(document, f"{name} is {document['state']} {document['url']}".rstrip())
 
 
 @verb("down", help="Remove the test-bed: processes, namespaces, containers and files.", group=testbed)
@@ -198,9 +198,7 @@ def down(session: Session) -> None:
     folder = folder_of(session.home)
     with locked(folder):
         removed = bed.down(folder)
-    session.show(
-        {"removed": removed}, lambda out: out.line("removed" if removed else "there was no test-bed")
-    )
+    session.show({"removed": removed}, "removed" if removed else "there was no test-bed")
 
 
 def _show(session: Session, state: State) -> None:

@@ -48,12 +48,12 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
             raise click.UsageError("`worker end` needs --node NAME, the node that does not come back")
         ended = session.call("/dms/node/workers/end", {"Node": node, "Force": force})
         text = f"{ended['Node']} is no longer a node of this site; {ended['Allocations']} of its allocations were ended"
-        session.show(ended, lambda out: out.line(text))
+        session.show(ended, text)
         return
     os.environ["DMS_HOME"] = str(home.root)
     if action == "leave":
         answer = _leave(home)
-        session.show(answer, lambda out: out.line(f"{answer['node']} has left the site; its key stays here"))
+        session.show(answer, f"{answer['node']} has left the site; its key stays here")
         return
     if control.status(home)["running"]:
         raise Refusal(

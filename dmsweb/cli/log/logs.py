@@ -105,9 +105,7 @@ def logs(
         session.exit(EXIT_FAILED)
 
 
-def _answers(
-    session: Session, deployment: str, names: tuple[str, ...], wanted: dict[str, object]
-) -> dict[str, Any]:
+def _answers(session: Session, deployment: str, names: tuple[str, ...], wanted: dict[str, object]) -> object:
     """Return the response of the behavior for one allocation, or those for several as `Allocations`, by name."""
     payload = {"EnsembleID": deployment} | {
         name.title().replace("_", ""): value for name, value in wanted.items()
@@ -116,8 +114,8 @@ def _answers(
     if not names:
         with unless_lacking():  # a token may allow the behavior, and no list
             listed = [full_name(row) for row in instances(session, session.deployment(deployment)["id"])]
-    answers = {
+    found = {
         name: session.call("/dms/node/deployment/logs", payload | {"AllocationName": name})
         for name in listed or [""]
     }
-    return {"Allocations": answers} if len(answers) > 1 else answers.popitem()[1]
+    return {"Allocations": found} if len(found) > 1 else found.popitem()[1]

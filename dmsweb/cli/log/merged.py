@@ -17,10 +17,11 @@ from typing import Any
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, TEXT, Frame
 from deployments.access.logs.text import is_lost
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import Safe
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.services import UNENDED, Row, full_name, instances, is_called
+from dmsweb.cli.deployment.services import UNENDED, full_name, instances, is_called
 
 STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
 LINE_MAX_BYTES = 1 << 20
@@ -32,7 +33,7 @@ LOOK_S = 1.0
 CHANGING = frozenset({"Preparing", "Committing", "Provisioning", "Updating"})
 
 
-def path_of(row: Row) -> str:
+def path_of(row: answers.Allocation) -> str:
     """Return the address of an instance's log. Earlier releases have no instances."""
     return f"/allocations/{row.get('instance') or row['id']}/logs/"
 
@@ -65,7 +66,7 @@ class Printer:
     width: int = 0
     _safe: dict[str, Safe] = field(default_factory=dict)
 
-    def chunk(self, row: Row, kind: bytes, chunk: bytes) -> None:
+    def chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
         """Print a part of a log as it is."""
         name = full_name(row)
         if kind == NOTICE and (self.session.json or not is_lost(chunk)):
@@ -75,7 +76,7 @@ class Printer:
         else:
             self.session.chunk(name, chunk)
 
-    def lines(self, row: Row, kind: bytes, text: bytes) -> None:
+    def lines(self, row: answers.Allocation, kind: bytes, text: bytes) -> None:
         """Print whole lines, which have their times, under the name of their allocation."""
         self.width = max(self.width, len(row["name"]))
         head = f"{row['name']:{self.width}} | ".encode() if self.prefix and not self.session.json else b""
@@ -88,7 +89,7 @@ class Printer:
         self.chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
 
 
-def print_merged(printer: Printer, rows: Sequence[Row], params: Mapping[str, Any]) -> bool:
+def print_merged(printer: Printer, rows: Sequence[answers.Allocation], params: Mapping[str, Any]) -> bool:
     """Print the logs in the order of their times. Return False if one of them could not be read."""
     printer.width = max(len(row["name"]) for row in rows)
     whole = True
@@ -127,7 +128,7 @@ def _timed(lines: Iterable[bytes], number: int) -> Iterator[tuple[bytes, int, by
 class Reading:
     """How far the log of one instance is printed. `row` is the instance as it was when its last reading began."""
 
-    row: Row
+    row: answers.Allocation
     params: Mapping[str, Any]
     plain: bool
     open: bool = False
@@ -172,7 +173,7 @@ class Following:
             if not (changing or self._reads()) and all(map(_ended, rows)):
                 return
 
-    def _rows(self) -> list[Row]:
+    def _rows(self) -> list[answers.Allocation]:
         rows = instances(self._session, self._id, replaced=True)
         rows = [row for row in rows if row.get("current", True) or not row.get("spare")]
         rows.sort(key=lambda row: row["created_at"])
@@ -181,7 +182,7 @@ class Following:
     def _reads(self, *, plain: bool = False) -> bool:
         return any(one.open and (one.plain or not plain) for one in self._known.values())
 
-    def _open(self, rows: Sequence[Row], params: Mapping[str, Any]) -> None:
+    def _open(self, rows: Sequence[answers.Allocation], params: Mapping[str, Any]) -> None:
         """Begin to read the new instances, those that were started again, and those whose reading broke off."""
         for row in rows:
             key, plain = path_of(row), row["name"] == self._single
@@ -236,11 +237,11 @@ class Following:
                 return
 
 
-def _ended(row: Row) -> bool:
+def _ended(row: answers.Allocation) -> bool:
     return row["status"] not in UNENDED
 
 
-def _has_more(reading: Reading, row: Row) -> bool:
+def _has_more(reading: Reading, row: answers.Allocation) -> bool:
     """Return whether an instance whose reading is over may have written more."""
     if reading.plain:  # without times, a second reading of the same attempt would repeat it
         return not _ended(row) and row["attempt"] > reading.row["attempt"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
 from node.allowance.rules import from_words
@@ -48,18 +49,16 @@ def allow(
         payload = {"Allowance": first[0], "Path": first[1], "For": list(whom)}
         if others:  # sites before release 0.3 refuse the member
             payload["More"] = [" ".join(one).strip() for one in others]
-    answer = session.call(f"/dms/allowance/{behavior}", about(node, payload))
+    answer: answers.AllowancesResponse = session.call(f"/dms/allowance/{behavior}", about(node, payload))
 
     def people(out: Output) -> None:
-        rows = [[" ".join(filter(None, (item["Allowance"], item["Path"]))), item["For"], item["GivenBy"]]
-                for item in answer["Allowances"]]  # fmt: skip
-        if rows:
-            out.table(table([f"allowed on {answer['Node']}", "for", "given by"], rows))
-        else:
-            out.line(f"{answer['Node']} allows no special permissions")
+        rows = [
+            [" ".join(filter(None, (item["Allowance"], item["Path"]))), item["For"], item["GivenBy"]]
+            for item in answer["Allowances"]
+        ]
+        headers = [f"allowed on {answer['Node']}", "for", "given by"]
+        out.table(table(headers, rows), f"{answer['Node']} allows no special permissions")
         if name is None:
-            out.table(
-                table(["permission", "lets a workload"], [list(item) for item in answer["Known"].items()])
-            )
+            out.table(table(["permission", "lets a workload"], list(answer["Known"].items())))
 
     session.show(answer, people)

@@ -10,6 +10,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
@@ -29,19 +30,13 @@ WAIT_S = 120.0
 def benchmark(session: Session, force: bool, last: bool, timeout: float, node: str) -> None:
     """Invoke /dms/node/benchmark and follow its status."""
     limit = time.monotonic() + timeout
-    answer = session.call(
-        *(
-            ("/dms/node/benchmark/status", about(node))
-            if last
-            else ("/dms/node/benchmark", about(node, {"Force": force}))
-        )
-    )
+    if last:
+        answer = session.call("/dms/node/benchmark/status", about(node))
+    else:
+        answer = session.call("/dms/node/benchmark", about(node, {"Force": force}))
     while not last and answer["Status"] in ("wanted", "running"):
         if time.monotonic() > limit:
-            session.show(
-                answer,
-                lambda out: out.line(f"still measuring; {DMS} benchmark --last shows the result later"),
-            )
+            session.show(answer, f"still measuring; {DMS} benchmark --last shows the result later")
             session.exit(EXIT_TIMED_OUT)
         time.sleep(POLL_S)
         answer = session.call("/dms/node/benchmark/status", about(node))
@@ -50,7 +45,7 @@ def benchmark(session: Session, force: bool, last: bool, timeout: float, node: s
         session.exit(EXIT_FAILED)
 
 
-def _figures(out: Output, answer: dict[str, Any]) -> None:
+def _figures(out: Output, answer: answers.BenchmarkResponse) -> None:
     if not answer["Results"]:
         out.line(f"{answer['Status']}{': ' + answer['Reason'] if answer['Reason'] else ''}")
         return
@@ -143,14 +138,10 @@ def _setting(text: str) -> tuple[str, Any]:
         return name, value
 
 
-def _preferences(out: Output, answer: dict[str, Any]) -> None:
+def _preferences(out: Output, answer: answers.PreferencesResponse) -> None:
     written = {stored: name for name, stored in STORED_AS.items()}
+    chosen = {name: json.dumps(value) for name, value in answer["Preferences"].items()}
     rows = [
-        [
-            written.get(name, name),
-            json.dumps(answer["Preferences"][name]) if name in answer["Preferences"] else "-",
-            title,
-        ]
-        for name, title in answer["Known"].items()
+        [written.get(name, name), chosen.get(name, "-"), title] for name, title in answer["Known"].items()
     ]
     out.table(table(["preference", "set to", "meaning"], rows))

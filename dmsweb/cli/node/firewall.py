@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb, verbs
 from node.firewall.rules.egress import Reach
@@ -83,7 +84,7 @@ def accept(session: Session, accepted: bool, withdrawn: bool, node: str) -> None
 
 
 def _call(session: Session, name: str, node: str, payload: Mapping[str, object] | None = None) -> None:
-    answer = session.call(f"/dms/firewall/{name}", about(node, payload))
+    answer: answers.FirewallResponse = session.call(f"/dms/firewall/{name}", about(node, payload))
 
     def people(out: Output) -> None:
         out.line(f"{answer['Node']}: {answer['Detail']}")

@@ -5,12 +5,11 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from node.pages.rules.formats import cores, gib
 from node.pages.rules.states import word_of
-
-LENDING = "/dms/node/onboarding/lending"
 
 
 @verb(
@@ -22,7 +21,7 @@ LENDING = "/dms/node/onboarding/lending"
 def lending(session: Session, action: str | None) -> None:
     """Invoke /dms/node/onboarding/lending/status or /dms/node/onboarding/lending/pause."""
     path, asked = ("pause", {"Pause": action == "pause"}) if action else ("status", {})
-    answer = session.call(f"{LENDING}/{path}", asked)
+    answer: answers.LendingResponse = session.call(f"/dms/node/onboarding/lending/{path}", asked)
 
     def people(out: Output) -> None:
         if answer["Paused"]:
@@ -48,6 +47,6 @@ def lending(session: Session, action: str | None) -> None:
     session.show(answer, people)
 
 
-def _size(amount: dict[str, int]) -> str:
+def _size(amount: answers.Amount) -> str:
     unit = "core" if amount["Centicores"] == 100 else "cores"
     return f"{cores(amount['Centicores'])} {unit} and {gib(amount['MemoryBytes'])} GiB"

@@ -2,27 +2,46 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable
+from functools import cache, partial
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Finite
-from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common.output import Output, Table, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
+from dmsweb.cli.common.simple import says
 from node.machine.rules.quantities import show_bytes, show_cores
+
+STORED = ("volumes", "images", "kept_containers")
+
+
+def amounts_table(amounts: Iterable[tuple[str, answers.ResourcesView]]) -> Table:
+    """Return a line for each named amount of resources."""
+    rows = [
+        [
+            name,
+            f"{one['cpu_cores']:g}",
+            _size(one["ram_bytes"]),
+            _size(one["disk_bytes"]),
+            str(len(one["gpus"])),
+        ]
+        for name, one in amounts
+    ]
+    return table(["", "cores", "memory", "disk", "gpus"], rows)
 
 
 def _size(bytes_: int) -> str:
     return f"{bytes_ / (1 << 30):.2f} GiB"
 
 
-def _kept_or_half(session: Session, node: str) -> dict[str, Any]:
+def _kept_or_half(session: Session, node: str) -> answers.ResourcesDocument:
     """Return what the node offers now; for a new node half of its cores and memory, and 10 GiB of disk."""
     if session.call("/dms/node/onboarding/status", about(node))["onboarded"]:
-        kept: dict[str, Any] = session.call("/dms/node/resources/onboarded", about(node))["Resources"]
-        return kept
+        return session.call("/dms/node/resources/onboarded", about(node))["Resources"]
     machine = session.call("/dms/node/hardware/spec", about(node))["Resources"]
     used = session.call("/dms/node/hardware/usage", about(node))["Resources"]
     size, free = machine["ram"]["size"], machine["ram"]["size"] - used["ram"]["size"]
@@ -30,6 +49,7 @@ def _kept_or_half(session: Session, node: str) -> dict[str, Any]:
         "cpu": {"cores": max(1, machine["cpu"]["cores"] // 2)},
         "ram": {"size": min(size // 2, free * 9 // 10)},
         "disk": {"size": min(10 << 30, (machine["disk"]["size"] - used["disk"]["size"]) // 2)},
+        "gpus": [],
     }
 
 
@@ -46,12 +66,12 @@ def onboard(
     session: Session, cpu: float | None, ram: str | None, disk: str | None, gpus: str, no_gpu: bool, node: str
 ) -> None:
     """Invoke /dms/node/onboarding/onboard. What the caller leaves out stays as it is, or has a default."""
-    known = _kept_or_half(session, node) if None in (cpu, ram, disk) else {}
+    known = cache(partial(_kept_or_half, session, node))
     config = {
         "onboarded_resources": {
-            "cpu": {"cores": known["cpu"]["cores"] if cpu is None else cpu},
-            "ram": {"size": f"{known['ram']['size'] >> 20}MiB" if ram is None else ram},
-            "disk": {"size": f"{known['disk']['size'] >> 20}MiB" if disk is None else disk},
+            "cpu": {"cores": known()["cpu"]["cores"] if cpu is None else cpu},
+            "ram": {"size": f"{known()['ram']['size'] >> 20}MiB" if ram is None else ram},
+            "disk": {"size": f"{known()['disk']['size'] >> 20}MiB" if disk is None else disk},
         }
     }
     request = about(node, {"NoGPU": no_gpu, "GPUs": gpus, "Config": config})
@@ -73,10 +93,9 @@ def onboard(
     "offboard", help="Withdraw this machine's offer and remove its kept containers; refused while work runs."
 )
 @on_node
-def offboard(session: Session, node: str) -> None:
-    """Invoke /dms/node/onboarding/offboard."""
-    answer = session.call("/dms/node/onboarding/offboard", about(node))
-    session.show(answer, lambda out: out.line(f"offboarded; {node or 'the machine'} offers nothing now"))
+@says("/dms/node/onboarding/offboard", Node="node")
+def offboard(node: str) -> str:
+    return f"offboarded; {node or 'the machine'} offers nothing now"
 
 
 @verb("resources", help="Show onboarded, committed, allocated and free resources.")
@@ -96,26 +115,13 @@ def resources(session: Session, node: str) -> None:
             status=404,
             hint=f"{DMS} cap grant gives the rights",
         )
-    ledger = session.get(f"/nodes/{nodes[0]['id']}/ledger/")
+    ledger: dict[str, answers.ResourcesView] = session.get(f"/nodes/{nodes[0]['id']}/ledger/")
 
     def people(out: Output) -> None:
-        rows = []
-        stored = ("volumes", "images", "kept_containers")
-        for name in ("onboarded", "committed", "allocated", *stored, "free", "used_by_others"):
-            part: dict[str, Any] = ledger.get(name) or {}
-            if not part:  # a site of an earlier release does not send it
-                continue
-            rows.append(
-                [
-                    name.replace("_", " "),
-                    f"{part['cpu_cores']:g}",
-                    _size(part["ram_bytes"]),
-                    _size(part["disk_bytes"]),
-                    str(len(part["gpus"])),
-                ]
-            )
-        out.table(table(["", "cores", "memory", "disk", "gpus"], rows))
-        if ledger.get("kept_containers", {}).get("disk_bytes"):
+        names = ("onboarded", "committed", "allocated", *STORED, "free", "used_by_others")
+        # A site of an earlier release does not send all of them.
+        out.table(amounts_table((name.replace("_", " "), ledger[name]) for name in names if ledger.get(name)))
+        if (kept := ledger.get("kept_containers")) and kept.get("disk_bytes"):
             out.line(f"kept containers go with their deployments: {DMS} get allocations --sort=-kept_bytes")
 
     session.show(ledger, people)

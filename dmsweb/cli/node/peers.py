@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
 from dmsweb.cli.common.ways import told
 from node.pages.rules.states import word_of
 
@@ -22,36 +23,30 @@ peers = verbs(
 
 
 @verb("list", help="List the sites that this site knows, and whether they answer.", group=peers)
-def listing(session: Session) -> None:
-    answer = session.whole("/dms/node/peers/list", "Peers")
-    lines = [
-        [
-            peer["name"] or peer["did"][-12:],
-            word_of(peer["state"]),
-            peer["via"] + (f" through {peer['relay']}" if peer["relay"] else ""),
-            peer["host"],
-            f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
-            peer["version"],
-            peer["did"],
-            peer["last_error"],
-        ]
-        for peer in answer["Peers"]
-    ]
-    headers = ["name", "state", "via", "address", "rtt", "version", "did", ""]
-    session.show(answer, lambda out: out.table(table(headers, lines)))
+@lists("/dms/node/peers/list", "Peers", paged=True)
+def listing(peer: answers.PeerEntry) -> Cells:
+    return {
+        "name": peer["name"] or peer["did"][-12:],
+        "state": word_of(peer["state"]),
+        "via": peer["via"] + (f" through {peer['relay']}" if peer["relay"] else ""),
+        "address": peer["host"],
+        "rtt": f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
+        "version": peer["version"],
+        "did": peer["did"],
+        "": peer["last_error"],
+    }
 
 
 @verb("self", help="Show this site's DID, peer id and addresses.", group=peers)
-def own(session: Session) -> None:
-    answer = session.call("/dms/node/peers/self")
-    session.show(answer, lambda out: out.json(answer))
+@says("/dms/node/peers/self")
+def own(out: Output, answer: answers.PeerAddrInfoResponse) -> None:
+    out.json(answer)
 
 
 @verb("dht", help="Show the peers in the routing table of the DHT.", group=peers)
-def dht(session: Session) -> None:
-    answer = session.call("/dms/node/peers/dht")
-    lines = [[peer["id"], " ".join(peer["addresses"])] for peer in answer["Peers"]]
-    session.show(answer, lambda out: out.table(table(["peer id", "addresses"], lines)))
+@lists("/dms/node/peers/dht", "Peers")
+def dht(peer: answers.DhtRow) -> Cells:
+    return {"peer id": peer["id"], "addresses": " ".join(peer["addresses"])}
 
 
 @verb("score", help="Show the gossip score of each connected peer, and what it means.", group=peers)
@@ -75,7 +70,7 @@ def connect(session: Session, address: str) -> None:
         session.exit(EXIT_FAILED)
 
 
-def _connected(out: Output, answer: Mapping[str, Any]) -> None:
+def _connected(out: Output, answer: answers.ConnectResponse) -> None:
     if answer["Status"] == "CONNECTED":
         out.line(f"connected to {answer['DID']}, {answer['RTT']} ms")
         return
@@ -94,7 +89,7 @@ def ping(session: Session, site: str) -> None:
         session.exit(EXIT_FAILED)
 
 
-def _pinged(out: Output, answer: Mapping[str, Any]) -> None:
+def _pinged(out: Output, answer: answers.PingResponse) -> None:
     if answer.get("Error"):
         out.log(f"dms: {answer['Error']}")
         return
@@ -106,16 +101,16 @@ def _pinged(out: Output, answer: Mapping[str, Any]) -> None:
 @verb("block", help="Refuse a site's messages, and send it none.", group=peers)
 @click.argument("did")
 @click.option("--reason", default="", help="Shown to the site when its messages are refused.")
-def block(session: Session, did: str, reason: str) -> None:
-    answer = session.call("/dms/node/peers/block", {"DID": did, "Reason": reason})
-    session.show(answer, lambda out: told(out, f"blocked {answer['DID']}", answer.get("Ways", ())))
+@says("/dms/node/peers/block", DID="did", Reason="reason")
+def block(out: Output, answer: answers.BlockResponse) -> None:
+    told(out, f"blocked {answer['DID']}", answer.get("Ways", ()))
 
 
 @verb("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)
 @click.argument("did")
-def unblock(session: Session, did: str) -> None:
-    answer = session.call("/dms/node/peers/unblock", {"DID": did})
-    session.show(answer, lambda out: out.line(f"unblocked {answer['DID']}"))
+@says("/dms/node/peers/unblock", DID="did")
+def unblock(answer: answers.BlockResponse) -> str:
+    return f"unblocked {answer['DID']}"
 
 
 @verb("outgoing", help="List messages to other sites that have not arrived.", group=peers)
@@ -133,27 +128,22 @@ def outgoing(session: Session, undelivered: bool) -> None:
 
 @verb("resend", help="Send an undelivered message again.", group=peers)
 @click.argument("number", type=int)
-def resend(session: Session, number: int) -> None:
-    """Queue the message again. `peers outgoing` shows whether it arrives."""
-    answer = session.call("/dms/node/peers/outgoing/again", {"ID": number})
-    session.show(answer, lambda out: out.line(f"message {number} is on its way again"))
+@says("/dms/node/peers/outgoing/again", ID="number")
+def resend(number: int) -> str:
+    return f"message {number} is on its way again"
 
 
 @verb("discard", help="Delete an undelivered message; it is never sent.", group=peers)
 @click.argument("number", type=int)
-def discard(session: Session, number: int) -> None:
-    answer = session.call("/dms/node/peers/outgoing/discard", {"ID": number})
-    session.show(answer, lambda out: out.line(f"message {number} is discarded"))
+@says("/dms/node/peers/outgoing/discard", ID="number")
+def discard(number: int) -> str:
+    return f"message {number} is discarded"
 
 
 @verb("end", help="End the agreement with a site. It stays out until it is invited again.", group=peers)
 @click.argument("did")
-def end(session: Session, did: str) -> None:
-    answer = session.call("/dms/node/peers/end", {"DID": did})
-    session.show(answer, lambda out: _ended(out, answer))
-
-
-def _ended(out: Output, answer: Mapping[str, Any]) -> None:
+@says("/dms/node/peers/end", DID="did")
+def end(out: Output, answer: answers.PeerEndResponse) -> None:
     out.line(f"ended the agreement with {answer['DID']}; {answer['Revoked']} token(s) revoked")
     out.log("the site stays out until it is invited again; its jobs here are stopped")
 
@@ -200,8 +190,8 @@ def invite(
 ) -> None:
     """Print the link and the capabilities that it gives; with --worker, the command for the other machine."""
     if worker:
-        answer = session.call("/dms/node/workers/invite", {"Node": node})
-        session.show(answer, lambda out: _invited_worker(out, answer))
+        invited = session.call("/dms/node/workers/invite", {"Node": node})
+        session.show(invited, lambda out: _invited_worker(out, invited))
         return
     if node:
         raise click.UsageError("--node needs --worker")
@@ -217,7 +207,7 @@ def invite(
     session.show(answer, lambda out: _invited(out, answer))
 
 
-def _invited_worker(out: Output, answer: Mapping[str, Any]) -> None:
+def _invited_worker(out: Output, answer: answers.WorkerInviteResponse) -> None:
     out.line(answer["Command"])
     out.log(
         f"\nThe command works once, on one machine, until {answer['ExpiresAt'][:16]}. "
@@ -230,7 +220,7 @@ def _invited_worker(out: Output, answer: Mapping[str, Any]) -> None:
         out.log(f"note: {text}")
 
 
-def _invited(out: Output, answer: Mapping[str, Any]) -> None:
+def _invited(out: Output, answer: answers.PeersInviteResponse) -> None:
     out.line(answer["Link"])
     out.log(
         f"\nThe link works for one site until {answer['ExpiresAt'][:16]}; whoever has it can join. At that site, run:"
@@ -241,13 +231,15 @@ def _invited(out: Output, answer: Mapping[str, Any]) -> None:
         out.log(f"note: {text}")
 
 
-def _both(out: Output, they: str, we: str, answer: Mapping[str, Any]) -> None:
+def _both(
+    out: Output, they: str, we: str, answer: answers.PeersInviteResponse | answers.PreviewResponse
+) -> None:
     _gets(out, f"what {they} may do here:", answer["They"])
     _gets(out, f"what {we} may do there:", answer["We"])
     out.log(f"valid until {answer['Until'][:16]}; neither site becomes a root of the other")
 
 
-def _gets(out: Output, title: str, given: Iterable[Mapping[str, Any]]) -> None:
+def _gets(out: Output, title: str, given: Iterable[answers.Given]) -> None:
     out.log(title)
     for one in given:
         out.log(f"  - {one['words']} ({one['path']})")
@@ -275,7 +267,7 @@ def join(session: Session, link: str, yes: bool) -> None:
     session.show(answer, lambda out: _joined(out, answer))
 
 
-def _joined(out: Output, answer: Mapping[str, Any]) -> None:
+def _joined(out: Output, answer: answers.JoinResponse) -> None:
     out.line(f"joined {answer['Name']} ({answer['DID']})")
     if answer.get("Clock"):
         out.log(f"{answer['Clock']}: set the clocks")

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
-
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, table
-from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.session import verb
+from dmsweb.cli.common.simple import says
 from node.pages.rules.formats import cores, gib
 from node.pages.rules.states import word_of
 
@@ -32,26 +31,24 @@ HEADERS = (
 @click.option("--no-charge", is_flag=True, help="Only machines that cost nothing.")
 @click.option("--cores", "least", type=Finite(0), default=0, help="Only machines with so many free cores.")
 @click.option("--memory", type=Finite(0), default=0, metavar="GIB", help="And with so much free memory.")
-def machines(session: Session, gpu: bool, no_charge: bool, least: float, memory: float) -> None:
-    """Invoke /dms/node/deployment/plan/machines."""
-    asked = {"GPU": gpu, "NoCharge": no_charge, "Cores": least, "MemoryGiB": memory}
-    answer = session.call("/dms/node/deployment/plan/machines", asked)
-
-    def people(out: Output) -> None:
-        listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
-        out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), [[one["Why"]] for _, one in listed])
-        for site in answer["Sites"]:
-            if site["Why"]:
-                out.line(f"{site['Name']} does not answer: {site['Why']}")
-        if answer["OwnOnly"]:
-            out.line(f"no lent machine is listed: {answer['OwnOnly']}")
-        elif len(answer["Sites"]) == 1 and not any(asked.values()):
-            out.line(f"no other site lends to this one; {DMS} invite --pool invites one")
-
-    session.show(answer, people)
+@says(
+    "/dms/node/deployment/plan/machines", GPU="gpu", NoCharge="no_charge", Cores="least", MemoryGiB="memory"
+)
+def machines(
+    out: Output, answer: answers.PoolResponse, gpu: bool, no_charge: bool, least: float, memory: float
+) -> None:
+    listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
+    out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), [[one["Why"]] for _, one in listed])
+    for site in answer["Sites"]:
+        if site["Why"]:
+            out.line(f"{site['Name']} does not answer: {site['Why']}")
+    if answer["OwnOnly"]:
+        out.line(f"no lent machine is listed: {answer['OwnOnly']}")
+    elif len(answer["Sites"]) == 1 and not any((gpu, no_charge, least, memory)):
+        out.line(f"no other site lends to this one; {DMS} invite --pool invites one")
 
 
-def _cells(site: Mapping[str, Any], machine: Mapping[str, Any]) -> list[str]:
+def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
     told = "CenticoresFree" in machine
     gpus = (f"{one['Free']} of {one['Offered']} {one['Name']}" for one in machine["GPUs"])
     return [

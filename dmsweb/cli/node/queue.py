@@ -20,8 +20,8 @@ def queue(session: Session, name: str, weight: float | None) -> None:
     if bool(name) != (weight is not None):
         raise click.UsageError("to set a weight, give a name and a number: queue lab/vision 2")
     if name:
-        answer = session.call("/dms/node/queue/share", {"Name": name, "Share": weight})
-        session.show(answer, lambda out: out.line(f"the weight of {answer['Name']} is {answer['Share']:g}"))
+        share = session.call("/dms/node/queue/share", {"Name": name, "Share": weight})
+        session.show(share, f"the weight of {share['Name']} is {share['Share']:g}")
         return
     answer = session.call("/dms/node/queue/list", {})
 
@@ -36,10 +36,7 @@ def queue(session: Session, name: str, weight: float | None) -> None:
             ]
             for one in answer["Waiting"]
         ]
-        if rows:
-            out.table(table(["place", "deployment", "of", "because", "waits for"], rows))
-        else:
-            out.line("nobody waits")
+        out.table(table(["place", "deployment", "of", "because", "waits for"], rows), "nobody waits")
         groups = [[one["Name"], f"{one['Share']:g}", f"{one['UsedOfShare']:.0%}"] for one in answer["Groups"]]
         if groups:
             out.table(table(["team or person", "weight", "entitlement used"], groups))

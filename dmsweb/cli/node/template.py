@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
-
 import click
 
-from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
 from dmsweb.cli.files.repository import FETCH_S
 
 template = verbs("template", help="Add templates for new deployments from Git repositories.")
@@ -17,28 +15,25 @@ template = verbs("template", help="Add templates for new deployments from Git re
 @verb("add", help="Add the templates of a repository, or bring them up to date.", group=template)
 @click.argument("address", metavar="https://HOST/PATH.git[#BRANCH[:FOLDER]]")
 def add(session: Session, address: str) -> None:
-    """Invoke /dms/node/template/add."""
     answer = session.call("/dms/node/template/add", {"Address": address}, timeout_s=FETCH_S)
     for text in answer["Wrong"]:
         session.output.log(f"left out: {text}")
-    session.show(answer, lambda out: out.line(f"{answer['Name']}: {', '.join(answer['Templates'])}"))
+    session.show(answer, f"{answer['Name']}: {', '.join(answer['Templates'])}")
 
 
 @verb("list", help="List the repositories from which the site has templates.", group=template)
-def listing(session: Session) -> None:
-    """Invoke /dms/node/template/list."""
-    answer = session.call("/dms/node/template/list")
-    session.show(answer, lambda out: _sources(out, answer["Sources"]))
+@lists("/dms/node/template/list", "Sources")
+def listing(one: answers.TemplateSource) -> Cells:
+    return {
+        "name": one["Name"],
+        "templates": ", ".join(one["Templates"]),
+        "address": one["Address"],
+        "commit": one["Commit"][:12],
+    }
 
 
 @verb("remove", help="Remove the templates of a repository; deployments stay.", group=template)
 @click.argument("name")
-def remove(session: Session, name: str) -> None:
-    """Invoke /dms/node/template/remove."""
-    answer = session.call("/dms/node/template/remove", {"Name": name})
-    session.show(answer, lambda out: out.line(f"the templates of {answer['Address']} are removed"))
-
-
-def _sources(out: Output, sources: Iterable[Mapping[str, Any]]) -> None:
-    rows = [[one["Name"], ", ".join(one["Templates"]), one["Address"], one["Commit"][:12]] for one in sources]
-    out.table(table(["name", "templates", "address", "commit"], rows))
+@says("/dms/node/template/remove", Name="name")
+def remove(answer: answers.TemplateSource) -> str:
+    return f"the templates of {answer['Address']} are removed"

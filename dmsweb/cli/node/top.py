@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import click
 
 from deployments.billing.usage.rules import By, Period, shown
@@ -37,11 +40,10 @@ COLUMNS = {
 )
 @click.option("--node", default="", metavar="NAME", help="Only workloads on this node.")
 def top(session: Session, by: str, last: str | None, node: str) -> None:
-    """Invoke /dms/node/usage/list."""
     answer = session.whole("/dms/node/usage/list", "Lines", By=by, Period=last or Period.NOW.value, Node=node)
 
     def people(out: Output) -> None:
-        def cells(line: dict[str, float]) -> list[str]:
+        def cells(line: Mapping[str, Any]) -> list[str]:
             return [shown(name, line[key], now=last is None) for key, (name, _) in COLUMNS.items()]
 
         if not answer["Lines"]:

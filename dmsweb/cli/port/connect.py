@@ -9,13 +9,14 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TextIO
+from typing import Final, TextIO
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import CLIENT, Tunnel, configuration, key_pair
+from deployments.access.subnet.clients.rules import Tunnel, configuration, key_pair
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, moment
@@ -115,20 +116,22 @@ def _new_file(path: Path | None) -> Iterator[TextIO | None]:
 
 
 @contextmanager
-def _new_client(session: Session, deployment: str, asked: Mapping[str, object]) -> Iterator[dict[str, Any]]:
+def _new_client(
+    session: Session, deployment: str, asked: Mapping[str, object]
+) -> Iterator[answers.ClientEntry]:
     """Create a client, and end it if the block fails: nobody would have its private key."""
-    client = session.call(f"{CLIENT}/new", {"ID": deployment, **asked})
+    client = session.call("/dms/node/deployment/open/client/new", {"ID": deployment, **asked})
     try:
         yield client
     except BaseException:
         with suppress(Refusal):
-            session.call(f"{CLIENT}/end", {"ID": deployment, "Client": client["ID"]})
+            session.call("/dms/node/deployment/open/client/end", {"ID": deployment, "Client": client["ID"]})
         raise
 
 
 def _with_tunnel(
-    session: Session, deployment: str, client: dict[str, Any], timeout_s: float
-) -> dict[str, Any]:
+    session: Session, deployment: str, client: answers.ClientEntry, timeout_s: float
+) -> answers.ClientEntry:
     """Return the client as soon as it has a router to dial."""
     until, hint = time.monotonic() + timeout_s, f"{DMS} subnet {deployment[:8]} shows the network"
     while "Tunnel" not in client:
@@ -137,7 +140,7 @@ def _with_tunnel(
         if time.monotonic() >= until:
             raise Refusal("timed_out", f"the router has not started within {timeout_s:g} s", hint=hint)
         time.sleep(POLL_S)
-        listed = session.call(f"{CLIENT}/list", {"ID": deployment})["Clients"]
+        listed = session.call("/dms/node/deployment/open/client/list", {"ID": deployment})["Clients"]
         found = [one for one in listed if one["ID"] == client["ID"]]
         if not found:
             raise Refusal("no_such_client", "this computer was disconnected meanwhile", hint=hint)
@@ -151,5 +154,5 @@ def _with_tunnel(
 def disconnect(session: Session, deployment: str, computer: str | None) -> None:
     """Without a name, mean this computer."""
     computer = computer or socket.gethostname()[:64]
-    answer = session.call(f"{CLIENT}/end", {"ID": deployment, "Client": computer})
-    session.show(answer, lambda out: out.line(f"{computer} is disconnected"))
+    answer = session.call("/dms/node/deployment/open/client/end", {"ID": deployment, "Client": computer})
+    session.show(answer, f"{computer} is disconnected")

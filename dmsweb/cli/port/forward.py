@@ -8,7 +8,7 @@ import errno
 import signal
 import socket as sockets
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 import click
 from websockets.exceptions import InvalidHandshake, InvalidURI
@@ -23,7 +23,7 @@ from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.streams import Streams, Unconnected, splice
 from workers.streams.connection.transport import carried
 
-OPEN = "/dms/node/deployment/open"
+OPEN: Final = "/dms/node/deployment/open"
 LOOPBACK = "127.0.0.1"
 # With these the deployment may have a new version, or the ticket may have expired: ask for another one, once.
 ASK_AGAIN = frozenset({"ticket_spent", "not_found", "allocation_not_running"})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import webbrowser
-from typing import Any
+from typing import Final
 from urllib.parse import urlsplit
 
 import click
@@ -16,7 +16,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.port.forward import OPEN, Target, ports, serve
 from dmsweb.proxy.rules.hosts import LOCAL, service_host
 
-INFO = "/dms/node/deployment/info"
+INFO: Final = "/dms/node/deployment/info"
 
 
 @verb(
@@ -66,7 +66,7 @@ def _show(session: Session, address: str, *, browser: bool, until: str = "") -> 
 
 def _port(session: Session, deployment: str, allocation: str) -> int:
     """Return the only port that the allocation names. Raises Refusal if there are several or none."""
-    rows: list[dict[str, Any]] = session.call(INFO, {"ID": deployment})["Allocations"]
+    rows = session.call(INFO, {"ID": deployment})["Allocations"]
     services = [(row.get("service") or row["name"].partition(".")[2], row) for row in rows]
     chosen = [
         (service, row)
@@ -75,7 +75,7 @@ def _port(session: Session, deployment: str, allocation: str) -> int:
     ]
     found = list(dict.fromkeys((service, port) for service, row in chosen for port in row["exposed"]))
     if len(found) == 1 and (allocation or len(dict(services)) == 1):
-        return int(found[0][1])
+        return found[0][1]
     if not found:
         raise Refusal(
             "no_port", f"neither the image nor the ensemble of {deployment} names a port", hint="give PORT"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Final
 from urllib.parse import urlsplit
 
 import click
@@ -14,7 +15,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.port.open import port_meant
 from dmsweb.proxy.rules.hosts import LOCAL, service_host
 
-PUBLISH = "/dms/node/deployment/publish"
+PUBLISH: Final = "/dms/node/deployment/publish"
 WHO = {
     "login": "People who may see the deployment can open it, after a login.",
     "link": "Anybody with the link can open it.",

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import CLIENT, NETWORK
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
@@ -20,13 +18,13 @@ from dmsweb.cli.common.session import Session, verb
 @click.argument("deployment", shell_complete=deployment_names)
 def subnet(session: Session, deployment: str) -> None:
     """Print only the tables that have rows."""
-    network = session.call(NETWORK, {"ID": deployment})
+    network = session.call("/dms/node/deployment/info/network", {"ID": deployment})
     try:
-        network |= session.call(f"{CLIENT}/list", {"ID": deployment})
+        clients = session.call("/dms/node/deployment/open/client/list", {"ID": deployment})
     except Refusal as refusal:
         if refusal.code != "not_authorized":
             raise
-        network["Clients"] = []
+        clients = {"Clients": []}
     tables = (
         table(["network", "subnet"], [[one["Network"], one["Subnet"]] for one in network["Networks"]]),
         table(
@@ -36,7 +34,7 @@ def subnet(session: Session, deployment: str) -> None:
         table(["machine", "router", "dialled at", ""], [_machine(one) for one in network["Machines"]]),
         table(["between", "and", "way", "round trip"], [_link(one) for one in network["Links"]]),
         table(
-            ["computer", "name", "of", "address", "", "until"], [_client(one) for one in network["Clients"]]
+            ["computer", "name", "of", "address", "", "until"], [_client(one) for one in clients["Clients"]]
         ),
     )
 
@@ -49,21 +47,21 @@ def subnet(session: Session, deployment: str) -> None:
         if not shown:
             out.line(f"nothing of {deployment} has an address now")
 
-    session.show(network, people)
+    session.show({**network, **clients}, people)
 
 
-def _machine(one: dict[str, Any]) -> list[str]:
+def _machine(one: answers.NetworkMachine) -> list[str]:
     note = one["Problem"] or ("the machine itself has joined" if one["Joined"] else "")
     return [one["Name"], ", ".join(one["Routers"]), one["Endpoint"], note]
 
 
-def _link(one: dict[str, Any]) -> list[str]:
+def _link(one: answers.NetworkLink) -> list[str]:
     way = one["Way"] + (f" by {one['Relay']}" if one["Relay"] else "")
     way += f" since {moment(one['Since'])} UTC" if one["Since"] else ""
     return [one["Left"], one["Right"], way, f"{one['RoundTripMs']:.1f} ms" if "RoundTripMs" in one else ""]
 
 
-def _client(one: dict[str, Any]) -> list[str]:
+def _client(one: answers.ClientEntry) -> list[str]:
     addresses = ", ".join(one["Tunnel"]["Addresses"]) if "Tunnel" in one else ""
     state = one["Problem"] or ("connected" if one["Connected"] else "not connected")
     return [one["ID"], one["Name"], one["CreatedBy"], addresses, state, moment(one["ExpiresAt"])]

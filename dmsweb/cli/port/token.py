@@ -6,11 +6,12 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.access.open.rules import TOKEN_KEY_LENGTH
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.output import Output, moment
 from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.port.forward import OPEN
+from dmsweb.cli.common.simple import Cells, lists
 from dmsweb.cli.port.open import port_meant
 
 service_token = verbs(
@@ -31,7 +32,7 @@ def new(session: Session, deployment: str, words: tuple[str, ...], name: str, fo
     """Print only the token to stdout, so that a script can take it."""
     named, port = port_meant(session, deployment, words)
     payload = {"EnsembleID": deployment, "AllocationName": named, "Port": port, "Name": name}
-    answer = session.call(f"{OPEN}/token/new", payload | ({"ForS": for_s} if for_s else {}))
+    answer = session.call("/dms/node/deployment/open/token/new", payload | ({"ForS": for_s} if for_s else {}))
 
     def people(out: Output) -> None:
         out.line(answer["Token"])
@@ -44,23 +45,16 @@ def new(session: Session, deployment: str, words: tuple[str, ...], name: str, fo
 
 @verb("list", help="List the tokens of a deployment.", group=service_token)
 @click.argument("deployment", shell_complete=deployment_names)
-def list_(session: Session, deployment: str) -> None:
-    """Print the tokens that the caller may revoke."""
-    answer = session.call(f"{OPEN}/token/list", {"EnsembleID": deployment})
-    rows = [
-        (
-            one["Key"],
-            one["Name"],
-            one["Service"],
-            str(one["Port"]),
-            one["CreatedBy"],
-            moment(one["ExpiresAt"]),
-        )
-        for one in answer["Tokens"]
-    ]
-    session.show(
-        answer, lambda out: out.table(table(("key", "name", "service", "port", "by", "until"), rows))
-    )
+@lists("/dms/node/deployment/open/token/list", "Tokens", EnsembleID="deployment")
+def list_(one: answers.ServiceTokenEntry) -> Cells:
+    return {
+        "key": one["Key"],
+        "name": one["Name"],
+        "service": one["Service"],
+        "port": str(one["Port"]),
+        "by": one["CreatedBy"],
+        "until": moment(one["ExpiresAt"]),
+    }
 
 
 @verb("revoke", help="Revoke a token and close its connections.", group=service_token)
@@ -69,5 +63,5 @@ def list_(session: Session, deployment: str) -> None:
 def revoke(session: Session, deployment: str, key: str) -> None:
     """Send only the beginning of a whole token, because the audit log keeps the request."""
     key = key[:TOKEN_KEY_LENGTH]
-    answer = session.call(f"{OPEN}/token/revoke", {"EnsembleID": deployment, "Key": key})
-    session.show(answer, lambda out: out.line(f"{key} is revoked"))
+    answer = session.call("/dms/node/deployment/open/token/revoke", {"EnsembleID": deployment, "Key": key})
+    session.show(answer, f"{key} is revoked")

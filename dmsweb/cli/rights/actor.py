@@ -16,6 +16,7 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.reading import read_text
@@ -23,7 +24,6 @@ from dmsweb.cli.common.session import HELP_OPTIONS, Session, verb, verbs
 
 _LONGEST_S = NUMBERS.envelope_max_ahead_s + 10.0
 
-INVOKE, DELIVER = "/dms/node/peers/invoke", "/dms/node/peers/deliver"
 DEST = click.option("--dest", "-d", default="", help="Another site: its DID, peer id, address or name.")
 
 actor = verbs("actor", help="Invoke behaviors and send messages.")
@@ -60,7 +60,7 @@ def cmd(session: Session, path: str, arguments: tuple[str, ...], dest: str) -> N
         payload = request_of(_schema(session, path, remote=bool(dest)), arguments)
     if dest:
         request = {"Dest": dest, "Behavior": path, "Payload": payload}
-        answer = session.call(INVOKE, request)["Payload"]
+        answer = session.call("/dms/node/peers/invoke", request)["Payload"]
     else:
         answer = session.call(path, payload)
     session.show(answer, lambda out: out.json(answer))
@@ -151,7 +151,7 @@ def _post(session: Session, verb_: str, file: str, dest: str) -> tuple[Any, dict
         else:
             return answer, asked
     request = {"Dest": dest, "Verb": verb_, "Envelope": text}
-    return session.call(DELIVER, request, timeout_s=_LONGEST_S).get("Reply"), asked
+    return session.call("/dms/node/peers/deliver", request, timeout_s=_LONGEST_S).get("Reply"), asked
 
 
 @verb(
@@ -288,8 +288,8 @@ def _schema(session: Session, path: str, *, remote: bool) -> dict[str, Any]:
     return {}
 
 
-def _entry(session: Session, path: str) -> dict[str, Any]:
-    found: list[dict[str, Any]] = session.get("/behaviors/")["behaviors"]
+def _entry(session: Session, path: str) -> answers.CatalogueEntry:
+    found = session.get("/behaviors/")["behaviors"]
     for entry in found:
         if entry["path"] == path:
             return entry
@@ -300,13 +300,10 @@ def _entry(session: Session, path: str) -> dict[str, Any]:
     raise Refusal("no_behavior", f"no behavior {path}", status=404, hint=hint)
 
 
-def _describe(out: Output, entry: Mapping[str, Any]) -> None:
+def _describe(out: Output, entry: answers.CatalogueEntry) -> None:
     out.line(f"{entry['path']}\n{entry['doc']}\n")
     rows = list(_members(entry["request"], entry["request"], "--"))
-    if rows:
-        out.table(table(["member", "type", "", "what"], rows))
-    else:
-        out.line("the request has no members")
+    out.table(table(["member", "type", "", "what"], rows), "the request has no members")
 
 
 def _members(schema: Mapping[str, Any], shape: Mapping[str, Any], before: str) -> Iterator[list[str]]:

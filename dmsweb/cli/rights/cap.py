@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.user import accounts, note
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
@@ -85,11 +86,11 @@ def is_key(text: str) -> bool:
     return text.startswith("did:") and text.count("#") == 2
 
 
-def ways_after(taken: Iterable[tuple[str, Sequence[str]]]) -> list[dict[str, Any]]:
+def ways_after(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
     """Return the ways by which each DID still has at this site the paths that were taken from it."""
     from node.cap.ways import ways_left
 
-    return [way.wire() for did, paths in taken for way in ways_left(did, paths)]
+    return [cast("answers.CapWay", way.wire()) for did, paths in taken for way in ways_left(did, paths)]
 
 
 def read_tokens(text: str) -> tuple[Token, ...]:
@@ -124,7 +125,7 @@ def new(session: Session, name: str, key_name: str) -> None:
         keystore.write(path, keystore.seal(wanted, PrivateKey.generate(), passphrase_of(session)))
     made = context_new(name, key_name)
     note("/dms/cap/new", {"Context": made.name, "DID": made.did})
-    session.show({"name": made.name, "did": made.did}, lambda out: out.line(made.did))
+    session.show({"name": made.name, "did": made.did}, made.did)
 
 
 @verb("list", help="List the anchors of a context and the tokens that it has granted.", group=cap)
@@ -203,7 +204,7 @@ def anchor(session: Session, context: str, **given: str | None) -> None:
     anchors_add(context, **entries)
     note(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _keys(entries)})
     answer = {"context": context, "anchored": sum(map(len, entries.values()))}
-    session.show(answer, lambda out: out.line(f"{context}: {answer['anchored']} added"))
+    session.show(answer, f"{context}: {answer['anchored']} added")
 
 
 @verb("remove", help="Remove a root or tokens (require, provide, revoke) from a context.", group=cap)
@@ -239,7 +240,7 @@ def save(session: Session, context: str) -> None:
     from capabilities.anchor.contexts import context_save
 
     path = context_save(context)
-    session.show({"context": context, "file": str(path)}, lambda out: out.line(str(path)))
+    session.show({"context": context, "file": str(path)}, str(path))
 
 
 @verb("load", help="Add the anchors in a .cap file to a context.", group=cap)
@@ -255,7 +256,7 @@ def load(session: Session, context: str, file: Path) -> None:
     note("/dms/cap/load", {"Context": context})
     counts = {"roots": len(held.roots), "require": len(held.require), "provide": len(held.provide)}
     answer = {"context": context} | counts | {"revoke": len(held.revoked)}
-    session.show(answer, lambda out: out.line(", ".join(f"{k} {v}" for k, v in answer.items())))
+    session.show(answer, ", ".join(f"{k} {v}" for k, v in answer.items()))
 
 
 def _entries(kind: str, value: str) -> dict[str, Any]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import cast
 
 import click
 
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_UNKNOWN, Output, moment
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, read_tokens
@@ -27,13 +28,15 @@ def check(session: Session, context: str, who: str, can: str, on: str) -> None:
     who = did_of_subject(session, who)
     from node.cap.behaviors.check import answered
 
-    answer = answered(who, can, on, "" if context == NODE else context).wire()
+    answer = cast(
+        "answers.CapCheckResponse", answered(who, can, on, "" if context == NODE else context).wire()
+    )
     session.show(answer, lambda out: _told(out, answer))
     if not answer["Allowed"]:
         session.exit(EXIT_FAILED if answer["Known"] else EXIT_UNKNOWN)
 
 
-def _told(out: Output, answer: Mapping[str, Any]) -> None:
+def _told(out: Output, answer: answers.CapCheckResponse) -> None:
     word = "yes" if answer["Allowed"] else "no" if answer["Known"] else "unknown"
     out.line(f"{word}: {answer['Why']}")
     _draw(out, answer["Chain"])
@@ -62,11 +65,11 @@ def inspect(session: Session, tokens: str) -> None:
         session.exit(EXIT_FAILED)
 
 
-def _holds(chain: Iterable[Mapping[str, Any]]) -> bool:
+def _holds(chain: Iterable[answers.LinkDocument]) -> bool:
     return all(link["holds"] for link in chain)
 
 
-def _draw(out: Output, chain: Iterable[Mapping[str, Any]]) -> None:
+def _draw(out: Output, chain: Iterable[answers.LinkDocument]) -> None:
     for link in chain:
         space = "   " * link["position"]
         if link["position"]:

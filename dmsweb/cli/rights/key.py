@@ -55,7 +55,7 @@ def did(session: Session, name: str) -> None:
         return
     found = signer_of(session, name)
     answer = {"name": name, "did": did_of(found.public), "peer_id": found.public.peer_id()}
-    session.show(answer, lambda out: out.line(answer["did"]))
+    session.show(answer, answer["did"])
 
 
 @verb("list", help="List the keys in the keystore.", group=key)
@@ -96,7 +96,7 @@ def delete(session: Session, name: str, yes: bool) -> None:
         _confirm(f"delete the key {name}? It cannot be restored", "--yes")
     keystore.delete(path, passphrase_of(session))
     agent.lock(session.home.socket)
-    session.show({"name": name, "deleted": True}, lambda out: out.line(f"deleted {name}"))
+    session.show({"name": name, "deleted": True}, f"deleted {name}")
 
 
 @verb("lock", help="Make the running site forget the keys that it keeps unlocked for commands.", group=key)
@@ -104,7 +104,7 @@ def lock(session: Session) -> None:
     """Lock all keys except the node's own. Each is unlocked again at its next use."""
     answer = {"locked": agent.lock(session.home.socket)}
     words = "locked" if answer["locked"] else "no running site keeps keys unlocked"
-    session.show(answer, lambda out: out.line(words))
+    session.show(answer, words)
 
 
 def _ledger_did(session: Session, name: str) -> None:
@@ -113,7 +113,7 @@ def _ledger_did(session: Session, name: str) -> None:
     found = ledger_of(session, name)
     whose = did_of(found.public)
     answer = {"name": name, "did": whose, "account": found.index, "address": found.address}
-    session.show(answer, lambda out: out.line(whose))
+    session.show(answer, whose)
 
 
 def key_path(session: Session, name: str) -> Path:
@@ -154,7 +154,7 @@ def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None
         agent.lock(session.home.socket)
     public = secret.public
     answer = {"name": name, "did": did_of(public), "peer_id": public.peer_id(), "file": str(path)}
-    session.show(answer, lambda out: out.line(answer["did"]))
+    session.show(answer, answer["did"])
 
 
 def _spare_node(session: Session, name: str) -> None:

@@ -28,7 +28,7 @@ def set_(session: Session, name: str, account: int) -> None:
     before = wallet_accounts.alias_set(session.home.path(wallet_accounts.FILE), name, account)
     answer = {"alias": name, "account": account, "context": f"ledger:{account}", "before": before}
     was = "" if before in (None, account) else f" (it was account {before})"
-    session.show(answer, lambda out: out.line(f"ledger:{name} is account {account}{was}"))
+    session.show(answer, f"ledger:{name} is account {account}{was}")
 
 
 @verb("list", help="List the aliases.", group=alias)
@@ -45,7 +45,7 @@ def remove(session: Session, name: str) -> None:
     """Remove the alias from the file. The previous file is kept beside the new one."""
     index = wallet_accounts.alias_remove(session.home.path(wallet_accounts.FILE), name)
     answer = {"alias": name, "account": index, "removed": True}
-    session.show(answer, lambda out: out.line(f"removed ledger:{name}, which was account {index}"))
+    session.show(answer, f"removed ledger:{name}, which was account {index}")
 
 
 def ledger_of(session: Session, name: str) -> LedgerKey:

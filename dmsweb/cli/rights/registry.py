@@ -8,9 +8,9 @@ import click
 
 from capabilities.rules.product import DMS
 from deployments.storage.secret.rules.registries import HUB, host_in, login_name
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.output import table
 from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.rights.secret import team_option, users
+from dmsweb.cli.rights.secret import cells_of, team_option
 
 registry = verbs(
     "registry", help="Log in at image registries, so that your deployments can use private images."
@@ -39,7 +39,7 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
     payload = {"Name": name, "Secret": f"{username}:{password}"} | ({"Team": team} if team else {})
     answer = session.call("/dms/node/deployment/secret/set", payload)
     text = f"deployments of {team or 'yours'} use this login for images of {host_in(name)}"
-    session.show(answer, lambda out: out.line(text))
+    session.show(answer, text)
 
 
 @verb("logout", help="Forget a login; refused while an unfinished deployment uses it.", group=registry)
@@ -52,28 +52,16 @@ def logout(session: Session, host: str, force: bool, team: str) -> None:
         {"Name": login_name(host)} | ({"Team": team} if team else {}) | ({"Force": True} if force else {})
     )
     answer = session.call("/dms/node/deployment/secret/delete", payload)
-    session.show(answer, lambda out: out.line(f"the login for {host_in(login_name(host))} is deleted"))
+    session.show(answer, f"the login for {host_in(login_name(host))} is deleted")
 
 
 @verb("list", help="List the registries for which you and your teams have logins.", group=registry)
 def listing(session: Session) -> None:
     """Show the secrets that are logins."""
     answer = session.whole("/dms/node/deployment/secret/list", "Secrets")
-    logins = [item | {"Registry": host} for item in answer["Secrets"] if (host := host_in(item["Name"]))]
-
-    def people(out: Output) -> None:
-        if not logins:
-            out.line(f"no logins; {DMS} registry login HOST keeps one")
-            return
-        rows = [
-            [
-                item["Registry"],
-                item["Team"] or item["OwnerName"],
-                moment(item["ChangedAt"]),
-                users(item["UsedBy"]) or "-",
-            ]
-            for item in logins
-        ]
-        out.table(table(["registry", "owner", "changed", "used by"], rows))
-
-    session.show({"Logins": logins}, people)
+    found = [(host, item) for item in answer["Secrets"] if (host := host_in(item["Name"]))]
+    rows = [[host, *cells_of(item).values()] for host, item in found]
+    shown = table(["registry", "owner", "changed", "used by"], rows)
+    empty = f"no logins; {DMS} registry login HOST keeps one"
+    logins = [{**item, "Registry": host} for host, item in found]
+    session.show({"Logins": logins}, lambda out: out.table(shown, empty))

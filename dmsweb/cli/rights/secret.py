@@ -13,19 +13,21 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common import answers
+from dmsweb.cli.common.output import Output, moment
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists
 
 secret = verbs("secret", help="Set, list or delete secrets, which containers get when they start.")
 team_option = click.option("--team", default="", metavar="ORG/TEAM", help="The secret belongs to this team.")
 
 
-def users(listed: Sequence[dict[str, str]]) -> str:
+def users(listed: Sequence[answers.SecretUser]) -> str:
     """Return the names of a secret's users with the beginnings of their ids."""
     return ", ".join(f"{_kind(one)}{one['Name']} ({one['ID'][:8]})" for one in listed)
 
 
-def _kind(user: dict[str, str]) -> str:
+def _kind(user: answers.SecretUser) -> str:
     """Return the words before the name of a user that is no deployment. Earlier releases name only deployments."""
     return "" if user.get("Kind", "deployment") == "deployment" else f"the {user['Kind']} "
 
@@ -40,7 +42,6 @@ def _kind(user: dict[str, str]) -> str:
 @click.option("--restart", is_flag=True, help="Restart the running allocations that use it.")
 @team_option
 def put(session: Session, name: str, file: str, restart: bool, team: str) -> None:
-    """Invoke /dms/node/deployment/secret/set."""
     value = _from_file(file) if file else _from_input(name)
     payload: dict[str, Any] = {"Name": name} | ({"Team": team} if team else {})
     try:
@@ -99,26 +100,20 @@ def _limited(stream: BinaryIO) -> bytes:
     help="List secrets with their owners, their last change, and what uses them.",
     group=secret,
 )
-def listing(session: Session) -> None:
-    """Invoke /dms/node/deployment/secret/list."""
-    answer = session.whole("/dms/node/deployment/secret/list", "Secrets")
+@lists(
+    "/dms/node/deployment/secret/list",
+    "Secrets",
+    empty=f"no secrets; {DMS} secret set NAME stores one",
+    paged=True,
+)
+def listing(item: answers.SecretItem) -> Cells:
+    return {"secret": item["Name"], **cells_of(item)}
 
-    def people(out: Output) -> None:
-        rows = [
-            [
-                item["Name"],
-                item["Team"] or item["OwnerName"],
-                moment(item["ChangedAt"]),
-                users(item["UsedBy"]) or "-",
-            ]
-            for item in answer["Secrets"]
-        ]
-        if not rows:
-            out.line(f"no secrets; {DMS} secret set NAME stores one")
-            return
-        out.table(table(["secret", "owner", "changed", "used by"], rows))
 
-    session.show(answer, people)
+def cells_of(item: answers.SecretItem) -> Cells:
+    """Return the cells that follow the name of a secret or a login."""
+    owner, used_by = item["Team"] or item["OwnerName"], users(item["UsedBy"]) or "-"
+    return {"owner": owner, "changed": moment(item["ChangedAt"]), "used by": used_by}
 
 
 @verb("delete", help="Delete a secret; refused while a deployment, schedule or array uses it.", group=secret)
@@ -126,7 +121,6 @@ def listing(session: Session) -> None:
 @click.option("--force", is_flag=True, help="Delete it nevertheless. What uses it cannot start again.")
 @team_option
 def delete(session: Session, name: str, force: bool, team: str) -> None:
-    """Invoke /dms/node/deployment/secret/delete."""
     payload = {"Name": name} | ({"Team": team} if team else {}) | ({"Force": True} if force else {})
     answer = session.call("/dms/node/deployment/secret/delete", payload)
 

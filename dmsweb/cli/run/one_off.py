@@ -3,28 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.rules.names import name_of
 from deployments.spec.ensemble.parse import parse
-from deployments.spec.formats.answers import DeploymentRow
 from dmsweb.cli.accounts.price import call_agreed
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import meant, typed_project
 from dmsweb.cli.deployment.source import Source, text_of
-from dmsweb.cli.deployment.waiting import wait_for
+from dmsweb.cli.deployment.waiting import events_so_far, wait_for
 from dmsweb.cli.files.uploads import Uploads
 from dmsweb.cli.run.schedule import schedule_set
 
-RUN = "/dms/node/deployment/run"
+if TYPE_CHECKING:
+    from dmsweb.cli.deployment.waiting import Awaited
+
+RUN: Final = "/dms/node/deployment/run"
 START_S = 600.0
 OF_ONE_OFF = ("ID", "Service", "Command", "Entrypoint", "Environment", "Results", "NoDependencies")
 
 
 def submit_one_off(
     session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
-) -> dict[str, Any]:
+) -> answers.RunResponse:
     """Start what the service depends on if that has ended, and submit the command."""
     payload = _of_project(session, payload, deployment, files)
     try:
@@ -39,11 +42,11 @@ def submit_one_off(
 
 def start_and_wait(
     session: Session, deployment: str, names: Sequence[str], *, yes: bool, timeout_s: float = START_S
-) -> DeploymentRow:
+) -> Awaited:
     """Start ended allocations, show the steps, and return the deployment once it is up or has failed."""
     session.output.log(f"waiting for {', '.join(names)}")
     key = session.deployment(deployment)["id"]
-    told = session.get(f"/deployments/{key}/events/", limit=1)["total"]
+    told = events_so_far(session, key)
     call_agreed(session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes)
     return wait_for(session, key, timeout_s, told)
 

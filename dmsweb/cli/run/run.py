@@ -266,7 +266,7 @@ def run(
             if times:
                 schedule_one_off(session, payload | times, deployment, files, yes=yes)
                 return
-            accepted = submit_one_off(session, payload, deployment, files, yes=yes)
+            key = submit_one_off(session, payload, deployment, files, yes=yes)["EnsembleID"]
         else:
             parse(text).required()
             yes = consent(session, text, yes=yes, own=own_machines)
@@ -284,11 +284,11 @@ def run(
                 schedule_set(session, payload | times | {"Ensemble": text}, yes=yes)
                 return
             accepted = call_agreed(session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes)
-        tell_public(session, accepted)
-        key = str(accepted["EnsembleID"])
+            tell_public(session, accepted)
+            key = accepted["EnsembleID"]
         if detach:
             answer = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
-            session.show(answer, lambda out: out.line(key))
+            session.show(answer, key)
             if not session.json:
                 session.output.log(f"{called(session, key)} is submitted; {DMS} logs -f {key[:8]} follows it")
             return

@@ -12,13 +12,14 @@ from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import IfMissed, IfRunning
 from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.change.differences import difference_lines
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import says
 from dmsweb.cli.run.schedule_lines import SCHEDULES, local_time, next_time, schedules_table
 from node.pages.rules.formats import span
 from node.pages.rules.states import word_of
 
-SCHEDULE = "/dms/node/deployment/schedule"
 schedule = verbs(
     "schedule", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
 )
@@ -72,7 +73,7 @@ def timing_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def schedule_set(session: Session, payload: Mapping[str, object], *, yes: bool) -> None:
     """Create or replace a schedule whose files are uploaded, and say when it runs."""
     asked = {name: value for name, value in payload.items() if name != "Queue"}  # every run waits for room
-    answer = call_agreed(session, f"{SCHEDULE}/set", asked, yes=yes)
+    answer = call_agreed(session, "/dms/node/deployment/schedule/set", asked, yes=yes)
     found, difference = answer["Schedule"], answer.get("Difference")
     for warning in answer["Warnings"]:
         session.output.log(f"warning: {warning}")
@@ -85,14 +86,13 @@ def schedule_set(session: Session, payload: Mapping[str, object], *, yes: bool) 
         for line in lines if changed else ():
             out.line(line)
         out.line(f"{found['Name']} {state if answer['Created'] or changed else 'stays as it is'}")
-        _tell_times(out, found)
+        out.line(_times(found))
 
     session.show(answer, people)
 
 
-def _tell_times(out: Output, found: Mapping[str, Any]) -> None:
-    out.line(found["Words"])
-    out.line(f"next: {next_time(found)}" if found["Next"] else "it is paused")
+def _times(found: answers.ScheduleEntry) -> str:
+    return f"{found['Words']}\n" + (f"next: {next_time(found)}" if found["Next"] else "it is paused")
 
 
 @verb(
@@ -104,82 +104,72 @@ def listing(session: Session) -> None:
     """Invoke /dms/node/deployment/list/schedules."""
     answer = session.whole(SCHEDULES, "Schedules")
     found, empty = answer["Schedules"], f"no schedules; {DMS} run --every 1h IMAGE -- CMD makes one"
-    session.show(answer, lambda out: out.table(schedules_table(found)) if found else out.line(empty))
+    session.show(answer, lambda out: out.table(schedules_table(found), empty))
 
 
 @verb("show", help="Show a schedule: its next times, and its runs with their results.", group=schedule)
 @named
-def show(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/info/schedule."""
-    found = session.call("/dms/node/deployment/info/schedule", {"ID": name})
-
-    def people(out: Output) -> None:
-        out.line(f"{found['Name']}: {found['Words']}")
-        if not found["Service"]:
-            out.line(
-                f"if the last run still runs: {found['IfRunning']}; if the site was down: {found['IfMissed']}"
-            )
-        out.line(f"next: {', '.join(local_time(one, found) for one in found['Next'][:3]) or 'paused'}")
-        rows = [
-            (
-                local_time(run["DueAt"], found),
-                word_of(run["State"]),
-                span(run["Seconds"]) if "Seconds" in run else "",
-                run["EnsembleID"][:8],
-                "; ".join(filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", run["Reason"]))),
-            )
-            for run in found["Runs"]
-        ]
-        if rows:
-            out.table(table(("DUE", "RESULT", "TOOK", "DEPLOYMENT", "NOTE"), rows))
-
-    session.show(found, people)
+@says("/dms/node/deployment/info/schedule", ID="name")
+def show(out: Output, answer: answers.ScheduleEntry) -> None:
+    out.line(f"{answer['Name']}: {answer['Words']}")
+    if not answer["Service"]:
+        out.line(
+            f"if the last run still runs: {answer['IfRunning']}; if the site was down: {answer['IfMissed']}"
+        )
+    out.line(f"next: {', '.join(local_time(one, answer) for one in answer['Next'][:3]) or 'paused'}")
+    rows = [
+        (
+            local_time(run["DueAt"], answer),
+            word_of(run["State"]),
+            span(run["Seconds"]) if "Seconds" in run else "",
+            run["EnsembleID"][:8],
+            "; ".join(filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", run["Reason"]))),
+        )
+        for run in answer["Runs"]
+    ]
+    if rows:
+        out.table(table(("DUE", "RESULT", "TOOK", "DEPLOYMENT", "NOTE"), rows))
 
 
 @verb("run", help="Run a schedule now, also while it is paused.", group=schedule)
 @named
 def run_now(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/schedule/run."""
-    run = session.call(f"{SCHEDULE}/run", {"ID": name})
+    run = session.call("/dms/node/deployment/schedule/run", {"ID": name})
     if key := run["EnsembleID"]:
-        session.show(run, lambda out: out.line(f"{key}\n{DMS} logs -f {key[:8]} follows it"))
+        session.show(run, f"{key}\n{DMS} logs -f {key[:8]} follows it")
         return
-    session.show(run, lambda out: out.line(f"{word_of(run['State']).lower()}: {run['Reason']}"))
+    session.show(run, f"{word_of(run['State']).lower()}: {run['Reason']}")
     if run["State"] == "refused":
         session.exit(EXIT_FAILED)
 
 
 @verb("pause", help="Pause a schedule, or the hours of a service. What runs keeps running.", group=schedule)
 @named
-def pause(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/schedule/pause."""
-    found = session.call(f"{SCHEDULE}/pause", {"ID": name})
-    session.show(found, lambda out: out.line(f"{found['Name']} is paused"))
+@says("/dms/node/deployment/schedule/pause", ID="name")
+def pause(answer: answers.ScheduleEntry) -> str:
+    return f"{answer['Name']} is paused"
 
 
 @verb("resume", help="Let a paused schedule go on with its next time.", group=schedule)
 @named
-def resume(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/schedule/resume."""
-    found = session.call(f"{SCHEDULE}/resume", {"ID": name})
-    session.show(found, lambda out: _tell_times(out, found))
+@says("/dms/node/deployment/schedule/resume", ID="name")
+def resume(answer: answers.ScheduleEntry) -> str:
+    return _times(answer)
 
 
 @verb("change", help="Change the times of a schedule. What you leave out stays.", group=schedule)
 @named
 @timing_options
 def change(session: Session, name: str, times: dict[str, str]) -> None:
-    """Invoke /dms/node/deployment/schedule/change."""
     if not times:
         raise click.UsageError("say what changes, such as --every 2h or --time-zone Europe/Berlin")
-    found = session.call(f"{SCHEDULE}/change", {"ID": name} | times)
-    session.show(found, lambda out: _tell_times(out, found))
+    found = session.call("/dms/node/deployment/schedule/change", {"ID": name} | times)
+    session.show(found, _times(found))
 
 
 @verb("delete", help="Delete a schedule with its ended runs and their logs. Volumes stay.", group=schedule)
 @named
-def delete(session: Session, name: str) -> None:
-    """Invoke /dms/node/deployment/schedule/delete."""
-    answer = session.call(f"{SCHEDULE}/delete", {"ID": name})
+@says("/dms/node/deployment/schedule/delete", ID="name")
+def delete(answer: answers.ScheduleDeleteResponse) -> str:
     lines = [f"its run {key[:8]} goes on; {DMS} stop {key[:8]} ends it" for key in answer["Running"]]
-    session.show(answer, lambda out: out.line("\n".join([f"{answer['Name']} is deleted", *lines])))
+    return "\n".join([f"{answer['Name']} is deleted", *lines])

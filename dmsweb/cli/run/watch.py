@@ -13,7 +13,7 @@ from typing import Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.answers import DeploymentRow
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, terminal_members
@@ -86,7 +86,7 @@ class Watch:
             except OSError:  # its terminal has closed, and the run must be cleared away all the same
                 os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
 
-    def _followed(self) -> DeploymentRow | None:
+    def _followed(self) -> answers.DeploymentDetail | None:
         """Return the deployment when it has ended, or None after the second Ctrl-C."""
         while True:
             try:
@@ -116,7 +116,7 @@ class Watch:
                 self.session.output.log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
 
-    def _look(self) -> DeploymentRow:
+    def _look(self) -> answers.DeploymentDetail:
         document = self.session.deployment(self.key)
         if self.tty and document["status"] not in TERMINAL:
             if document["status"] == "Running" and not self.attached and not self.interrupts:
@@ -169,7 +169,7 @@ class Watch:
             # The deployment may have ended by itself at this moment; the next poll shows that.
             self.session.output.log(refusal.detail)
 
-    def _ended(self, document: DeploymentRow, remove: bool) -> int:
+    def _ended(self, document: answers.DeploymentDetail, remove: bool) -> int:
         if self.feeder is not None:
             self.feeder.finish()
         for follower in self.followers:
@@ -216,7 +216,7 @@ class Watch:
             self._remove(has_output=not missing)
         return code
 
-    def _code(self, document: DeploymentRow, exit_code: int | None) -> int:
+    def _code(self, document: answers.DeploymentDetail, exit_code: int | None) -> int:
         if self.timed_out:
             return EXIT_TIMED_OUT
         if self.interrupts:

@@ -10,8 +10,10 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.files import is_web
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import says
 from dmsweb.cli.deployment.image import size
 from dmsweb.cli.deployment.waiting import rest
 from dmsweb.cli.files.upload import upload
@@ -20,29 +22,22 @@ image = verbs("image", help="List, add and delete disk images, which ensembles n
 
 
 @verb("list", help="List the disk images, with where they come from.", group=image)
-def listing(session: Session) -> None:
-    """Invoke /dms/node/vm/image/list."""
-    answer = session.call("/dms/node/vm/image/list")
-
-    def people(out: Output) -> None:
-        rows = [
-            [
-                item["Name"],
-                size(item["SizeBytes"]) if item["State"] == "here" else item["State"],
-                item["OwnerName"] or "unknown",
-                item["URL"] or "uploaded",
-            ]
-            for item in answer["Images"]
+@says("/dms/node/vm/image/list")
+def listing(out: Output, answer: answers.VmImageListResponse) -> None:
+    rows = [
+        [
+            item["Name"],
+            size(item["SizeBytes"]) if item["State"] == "here" else item["State"],
+            item["OwnerName"] or "unknown",
+            item["URL"] or "uploaded",
         ]
-        if not rows:
-            out.line(f"no disk images; {DMS} vm image add NAME FILE keeps one")
-            return
-        out.table(table(["image", "size", "added by", "from"], rows))
-        for item in answer["Images"]:
-            if item["State"] == "failed":
-                out.line(f"{item['Name']}: {item['Progress']}")
-
-    session.show(answer, people)
+        for item in answer["Images"]
+    ]
+    empty = f"no disk images; {DMS} vm image add NAME FILE keeps one"
+    out.table(table(["image", "size", "added by", "from"], rows), empty)
+    for item in answer["Images"]:
+        if item["State"] == "failed":
+            out.line(f"{item['Name']}: {item['Progress']}")
 
 
 @verb("add", help="Keep a disk image under a name: a file, or a web address with its checksum.", group=image)
@@ -68,7 +63,7 @@ def add(session: Session, name: str, source: str, checksum: str, detach: bool) -
     if not detach:
         answer = _wait(session, name, answer)
     text = f"ensembles can use it as `image: {name}`"
-    session.show(answer, lambda out: out.line(text))
+    session.show(answer, text)
 
 
 def demand_checksum(checksum: str) -> None:
@@ -81,7 +76,7 @@ def demand_checksum(checksum: str) -> None:
         )
 
 
-def _wait(session: Session, name: str, item: dict[str, str]) -> dict[str, str]:
+def _wait(session: Session, name: str, item: answers.VmImageItem) -> answers.VmImageItem:
     """Print the progress of the download until it ends. Raise Refusal if it fails."""
     told, began = "", time.monotonic()
     while item["State"] == "fetching":
@@ -102,7 +97,6 @@ def _wait(session: Session, name: str, item: dict[str, str]) -> dict[str, str]:
 
 @verb("delete", help="Delete a disk image. Virtual machines that use it stay.", group=image)
 @click.argument("name")
-def delete(session: Session, name: str) -> None:
-    """Invoke /dms/node/vm/image/delete."""
-    answer = session.call("/dms/node/vm/image/delete", {"Name": name})
-    session.show(answer, lambda out: out.line(f"{answer['Name']} is deleted"))
+@says("/dms/node/vm/image/delete", Name="name")
+def delete(answer: answers.VmImageDeleteResponse) -> str:
+    return f"{answer['Name']} is deleted"

@@ -13,10 +13,12 @@ from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.ensemble.workload.files import is_web
 from deployments.spec.ensemble.workload.machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
+from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Finite
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.output import Output, moment
 from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.simple import Cells, lists, says
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.single import port
@@ -79,7 +81,6 @@ def start(
     detach: bool,
     yes: bool,
 ) -> None:
-    """Invoke /dms/node/vm/start/custom."""
     params: dict[str, Any] = {"image": _image(session, source, checksum)}
     if checksum:
         params["checksum"] = checksum
@@ -96,7 +97,7 @@ def start(
     }
     answer = call_agreed(session, "/dms/node/vm/start/custom", {"Execution": asked}, yes=yes)
     if detach:
-        session.show(answer, lambda out: out.line(f"{name} starts; {DMS} show {name} shows how far it is"))
+        session.show(answer, f"{name} starts; {DMS} show {name} shows how far it is")
         return
     document = wait_for(session, answer["EnsembleID"], WAIT_S)
     if document["status"] != "Running":
@@ -141,32 +142,19 @@ def _port(text: str) -> dict[str, int]:
 
 
 @verb("list", help="List the virtual machines on the node, also those of ensembles.", group=vm)
-def listing(session: Session) -> None:
-    """Invoke /dms/node/vm/list."""
-    answer = session.call("/dms/node/vm/list")
-
-    def people(out: Output) -> None:
-        rows = [
-            [
-                item["Deployment"],
-                item["Name"],
-                word_of(item["State"]),
-                moment(item["Since"]) if item["Since"] else "-",
-                ", ".join(f"{one['public']}:{one['private']}" for one in item["Ports"]) or "-",
-            ]
-            for item in answer["VMS"]
-        ]
-        if not rows:
-            out.line(f"no virtual machines; {DMS} vm start IMAGE starts one")
-            return
-        out.table(table(["deployment", "name", "state", "since", "ports"], rows))
-
-    session.show(answer, people)
+@lists("/dms/node/vm/list", "VMS", empty=f"no virtual machines; {DMS} vm start IMAGE starts one")
+def listing(item: answers.ContainerItem) -> Cells:
+    return {
+        "deployment": item["Deployment"],
+        "name": item["Name"],
+        "state": word_of(item["State"]),
+        "since": moment(item["Since"]) if item.get("Since") else "-",
+        "ports": ", ".join(f"{one['public']}:{one['private']}" for one in item["Ports"]) or "-",
+    }
 
 
 @verb("stop", help="Press the power button, and cut the power if the system does not end in time.", group=vm)
 @click.argument("name")
-def stop(session: Session, name: str) -> None:
-    """Invoke /dms/node/vm/stop."""
-    answer = session.call("/dms/node/vm/stop", {"ExecutionID": name})
-    session.show(answer, lambda out: out.line(f"{name} shuts down"))
+@says("/dms/node/vm/stop", ExecutionID="name")
+def stop(name: str) -> str:
+    return f"{name} shuts down"

@@ -6,13 +6,13 @@ import re
 from base64 import b32encode
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypedDict
 
 from capabilities.key.rules.did import did_of, key_of
 from capabilities.key.rules.keys import KeyFault, KeyType, PublicKey
 from capabilities.rules.gojson import members, quote, text_of
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.token_format import did_document, did_parse, did_text
+from capabilities.token.rules.token_format import DidObject, did_document, did_parse, did_text
 
 ROOT_INBOX = "root"
 _MEMBERS = frozenset({"id", "did", "addr"})
@@ -31,6 +31,27 @@ class HandleFault(Refusal, ValueError):
 
     def __init__(self, detail: str, hint: str = "") -> None:
         Refusal.__init__(self, "invalid_handle", f"handle id is invalid: {detail}", hint=hint)
+
+
+class HandleKey(TypedDict, total=False):
+    """The public key of an actor."""
+
+    pub: str
+
+
+class HandleAddress(TypedDict, total=False):
+    """The peer id of the host of an actor, and its inbox there."""
+
+    host: str
+    inbox: str
+
+
+class HandleDocument(TypedDict):
+    """A handle as JSON."""
+
+    id: HandleKey
+    did: DidObject
+    addr: HandleAddress
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,13 +87,17 @@ class Handle:
             object.__setattr__(self, "_id", b32encode(self.public_key.marshal()).decode("ascii"))
         return self._id
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> HandleDocument:
         """Return the handle as a JSON value, in the order of the wire."""
-        address = {"host": self.host, "inbox": self.inbox}
+        address: HandleAddress = {}
+        if self.host:
+            address["host"] = self.host
+        if self.inbox:
+            address["inbox"] = self.inbox
         return {
             "id": {"pub": self.id_text()},
             "did": did_document(self.did),
-            "addr": {name: value for name, value in address.items() if value},
+            "addr": address,
         }
 
     def text(self) -> str:

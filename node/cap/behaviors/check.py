@@ -16,10 +16,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT, site_context, tokens_of
 from capabilities.token.rules import access_check
 from capabilities.token.rules.access_check import Answer
-from capabilities.token.rules.inspection import links
+from capabilities.token.rules.inspection import LinkDocument, links
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 from node.cap import door
 from node.cap.behaviors.tokens import TOKENS, known_key, tokens_in
 from node.models import Peer
@@ -49,7 +50,7 @@ class CapCheckResponse(Message):
 
     allowed: bool = Field(alias="Allowed")
     why: str = Field(alias="Why")
-    chain: list[dict[str, Any]] = Field(default_factory=list, alias="Chain")
+    chain: list[Shaped[LinkDocument]] = Field(default_factory=list, alias="Chain")
     missing: str = Field("", alias="Missing")
     commands: list[str] = Field(default_factory=list, alias="Commands")
     known: bool = Field(
@@ -165,7 +166,7 @@ class CapInspectRequest(Message):
 class Inspected(Message):
     """One token with the links of its chain, from the token itself to the root."""
 
-    links: list[dict[str, Any]] = Field(
+    links: list[Shaped[LinkDocument]] = Field(
         alias="Links", description="Each link, with its faults if it is not valid."
     )
     holds: bool = Field(alias="Holds", description="Whether every link is valid here and now.")

@@ -21,11 +21,12 @@ from capabilities.selectors import CONTEXT, rows_of, site_context
 from capabilities.token import services as grants
 from capabilities.token.delegation import delegate_received
 from capabilities.token.revocations import revocations_accept
-from capabilities.token.rules.token_format import check_path, did_document
+from capabilities.token.rules.token_format import TokenListDocument, check_path, did_document
 from capabilities.token.rules.tokens import Token, TokenList
 from capabilities.token.waiver import waive_own
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 from node.cap.ways import WaysLeft, ways_left
 from node.network.admission import REVOCATION
 
@@ -47,11 +48,13 @@ class CapListResponse(Message):
     context: str = Field(alias="Context")
     did: dict[str, str] = Field(alias="DID", description="DID of the key that the context belongs to.")
     roots: list[dict[str, str]] = Field(alias="Roots", description="DIDs that may do everything.")
-    require: dict[str, Any] = Field(
+    require: Shaped[TokenListDocument] = Field(
         alias="Require", description="Token list that names the DIDs whose tokens are accepted."
     )
-    provide: dict[str, Any] = Field(alias="Provide", description="Token list that others gave to this node.")
-    revoke: dict[str, Any] = Field(alias="Revoke", description="Token list of revocations.")
+    provide: Shaped[TokenListDocument] = Field(
+        alias="Provide", description="Token list that others gave to this node."
+    )
+    revoke: Shaped[TokenListDocument] = Field(alias="Revoke", description="Token list of revocations.")
     ended: list[dict[str, str]] = Field(
         default_factory=list,
         alias="Ended",
@@ -132,7 +135,7 @@ class CapTokensResponse(Message):
     """The issued tokens."""
 
     ok: bool = Field(True, alias="OK")
-    token: dict[str, Any] = Field(alias="Token", description="Token list.")
+    token: Shaped[TokenListDocument] = Field(alias="Token", description="Token list.")
 
 
 class CapRevokeRequest(Message):

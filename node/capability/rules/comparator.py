@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from decimal import Decimal
-from typing import Any, Final
+from typing import Final, TypedDict, cast
 
 from capabilities.rules.refusal import Reason
 from node.machine.rules.quantities import show_bytes, show_cores
@@ -55,6 +55,17 @@ class Job:
     dearest: Decimal = Decimal(0)
 
 
+class ComparedPart(TypedDict):
+    """A `Line` of a comparison as JSON."""
+
+    part: str
+    about: str
+    verdict: str
+    counted: float | None
+    needed: str
+    available: str
+
+
 @dataclass(frozen=True, slots=True)
 class Line:
     """The comparison of one part. `counted` is what it adds to the rank; None for a limiting part."""
@@ -66,9 +77,9 @@ class Line:
     needed: str = ""
     available: str = ""
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> ComparedPart:
         """Return it as JSON."""
-        return {name: getattr(self, name) for name in self.__slots__}
+        return cast("ComparedPart", asdict(self))
 
 
 @dataclass(frozen=True, slots=True)

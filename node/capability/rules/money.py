@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from decimal import ROUND_CEILING, ROUND_HALF_UP, Context, Decimal, InvalidOperation
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Resources
@@ -150,6 +150,14 @@ PARTS: Final = {
 }
 
 
+class TotalDocument(TypedDict, total=False):
+    """A sum for an hour as JSON: an amount for each currency, and how many parts have no price."""
+
+    amounts: list[dict[str, str]]
+    unpriced: int
+    words: str
+
+
 @dataclass(frozen=True, slots=True)
 class Total:
     """The sum for an hour of a whole deployment, by currency. `unpriced` counts the parts without a price."""
@@ -198,7 +206,7 @@ class Total:
             (found := money.within(limit.currency)) is None or found > limit.amount for money in self.amounts
         )
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> TotalDocument:
         """Return it as JSON."""
         return {
             "amounts": [money.document() for money in self.amounts],

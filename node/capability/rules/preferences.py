@@ -54,6 +54,24 @@ class Hours(TypedDict, total=False):
     notice_s: float
 
 
+class Preferences(TypedDict, total=False):
+    """The preferences of a node, under the names of their policies."""
+
+    executors: list[str]
+    owner_share: float
+    min_price: dict[str, str]
+    owners: dict[str, list[str]]
+    opening_hours: Hours
+    guest_hours: Hours
+    lock_bids: float
+    prefer: dict[str, float]
+    idle_gpus: float
+    container_rights: str
+    require_contracts_for_deployment: bool
+    ports_own_site: str
+    ports_other_sites: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """The facts of a request: its owner, the resources and executors it needs, what the owner uses here already, the

@@ -7,11 +7,34 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, Self, TypedDict
+from typing import Any, Final, Self, TypedDict, cast
 
-from node.machine.rules.gpus import Gpu
+from node.machine.rules.gpus import Gpu, GpuDocument
 from node.machine.rules.quantities import cores_number, parse_centicores
-from node.machine.rules.resources import CpuTraits, Resources
+from node.machine.rules.resources import CpuDocument, CpuTraits, Resources, SizeDocument
+
+
+class GpuUseDocument(GpuDocument, total=False):
+    """A GPU with the figures that its driver reports."""
+
+    vram_used: int
+    busy_percent: float
+    temperature_celsius: float
+    power_watts: float
+    power_limit_watts: float
+
+
+class HardwareDocument(TypedDict, total=False):
+    """The JSON of `HardwareFacts`; empty before the first measurement."""
+
+    hostname: str
+    address: str
+    system: str
+    cpu: CpuDocument
+    ram: SizeDocument
+    disk: SizeDocument
+    gpus: list[GpuDocument]
+    notes: list[str]
 
 
 class UsageDocument(TypedDict, total=False):
@@ -20,7 +43,7 @@ class UsageDocument(TypedDict, total=False):
     cpu: dict[str, float]
     ram: dict[str, int]
     disk: dict[str, int]
-    gpus: list[dict[str, object]]
+    gpus: list[GpuUseDocument]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +64,7 @@ class HardwareFacts:
         """Return the hardware as resources."""
         return Resources(self.cpu_centicores, self.ram_bytes, self.disk_bytes, self.gpus, self.cpu)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> HardwareDocument:
         """Return the facts as JSON."""
         return {
             "hostname": self.hostname,
@@ -90,11 +113,11 @@ class GpuUse:
         """The VRAM that nobody uses."""
         return max(0, self.gpu.vram_bytes - self.vram_used_bytes)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> GpuUseDocument:
         """Return the usage as JSON."""
         told = {name: getattr(self, name) for name in GPU_FIGURES}
         known = {name: value for name, value in told.items() if value is not None}
-        return self.gpu.document() | {"vram_used": self.vram_used_bytes} | known
+        return cast("GpuUseDocument", {**self.gpu.document(), "vram_used": self.vram_used_bytes, **known})
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, TypedDict, cast
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
@@ -18,6 +18,7 @@ from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import (
     Gpu,
     Resources,
+    ResourcesView,
     Shortage,
     add,
     compare,
@@ -89,6 +90,19 @@ class Headroom:
 UNKNOWN: Final = Headroom()
 
 
+class LedgerDocument(TypedDict):
+    """The ledger of a node as JSON."""
+
+    onboarded: ResourcesView
+    allocated: ResourcesView
+    committed: ResourcesView
+    volumes: ResourcesView
+    images: ResourcesView
+    kept_containers: ResourcesView
+    free: ResourcesView
+    used_by_others: ResourcesView
+
+
 @dataclass(frozen=True, slots=True)
 class LedgerView:
     """The ledger of one node at one moment. `used_by_others`: what other programs on the machine use.
@@ -115,10 +129,10 @@ class LedgerView:
         """The disk space that is held without a line: by volumes, images and kept containers."""
         return sum(getattr(self, name).disk_bytes for name in STORED)
 
-    def view(self) -> dict[str, dict[str, object]]:
+    def view(self) -> LedgerDocument:
         """Return the form that the command line and the REST API show."""
         names = ("onboarded", "allocated", "committed", *STORED, "free", "used_by_others")
-        return {name: getattr(self, name).view() for name in names}
+        return cast("LedgerDocument", {name: getattr(self, name).view() for name in names})
 
 
 def view_of(

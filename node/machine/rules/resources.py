@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any, Self, TypedDict, cast
 
 from capabilities.rules.refusal import Reason, Refusal
-from node.machine.rules.gpus import Gpu, add_gpus, match_gpus, subtract_gpus
+from node.machine.rules.gpus import Gpu, GpuDocument, add_gpus, match_gpus, subtract_gpus
 from node.machine.rules.quantities import cores_number, parse_centicores, show_bytes, show_cores
 
 __all__ = [
@@ -29,6 +29,42 @@ _ARCHITECTURES = {
     "i686": "386",
     "i386": "386",
 }
+
+
+class CpuDocument(TypedDict, total=False):
+    """A number of cores, and their traits as far as they are known."""
+
+    cores: float
+    clock_speed: int
+    model: str
+    vendor: str
+    threads: int
+    architecture: str
+    cache_size: int
+
+
+class SizeDocument(TypedDict):
+    """An amount of memory or disk, in bytes."""
+
+    size: int
+
+
+class ResourcesDocument(TypedDict):
+    """Resources as JSON, in the form of the original."""
+
+    cpu: CpuDocument
+    ram: SizeDocument
+    disk: SizeDocument
+    gpus: list[GpuDocument]
+
+
+class ResourcesView(TypedDict):
+    """Resources as JSON, with the units in the names."""
+
+    cpu_cores: float
+    ram_bytes: int
+    disk_bytes: int
+    gpus: list[GpuDocument]
 
 
 def architecture_name(text: str) -> str:
@@ -60,7 +96,7 @@ class CpuTraits:
             max(self.cache_bytes, other.cache_bytes),
         )
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> CpuDocument:
         """Return the known traits under the original's names."""
         known = {
             "clock_speed": self.clock_hz,
@@ -70,7 +106,7 @@ class CpuTraits:
             "architecture": ", ".join(sorted(self.architectures)),
             "cache_size": self.cache_bytes,
         }
-        return {name: value for name, value in known.items() if value}
+        return cast("CpuDocument", {name: value for name, value in known.items() if value})
 
     @classmethod
     def parse(cls, cpu: Mapping[str, Any]) -> CpuTraits:
@@ -102,7 +138,7 @@ class Resources:
                 raise ValueError(f"{name} is negative: {getattr(self, name)}")
         object.__setattr__(self, "gpus", add_gpus(self.gpus, ()))
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> ResourcesDocument:
         """Return the original's JSON: `cpu.cores`, `ram.size` and `disk.size` in bytes, `gpus`."""
         return {
             "cpu": {"cores": cores_number(self.cpu_centicores), **self.traits.document()},
@@ -111,7 +147,7 @@ class Resources:
             "gpus": [gpu.document() for gpu in self.gpus],
         }
 
-    def view(self) -> dict[str, Any]:
+    def view(self) -> ResourcesView:
         """Return the flat form that the command line and the REST API show."""
         return {
             "cpu_cores": cores_number(self.cpu_centicores),

@@ -11,12 +11,14 @@ from pydantic import BaseModel, Field
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import not_found
 from capabilities.rules.times import DAY_S
+from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 from node.models import Invitation, Peer
 from node.peers.rules import invitations
-from node.peers.rules.addresses import clock_words
+from node.peers.rules.addresses import RecordDocument, clock_words
 from node.peers.rules.invitations import Link
 from node.peers.services import invitations as joining
 from node.peers.services.peers import own_addresses, own_record
@@ -127,8 +129,8 @@ class AcceptRequest(Message):
 class AcceptResponse(Message):
     """The record of the inviting site, and its token for the joining one."""
 
-    record: dict[str, Any] = Field(alias="Record")
-    token: dict[str, Any] = Field(alias="Token")
+    record: Shaped[RecordDocument] = Field(alias="Record")
+    token: Shaped[TokenListDocument] = Field(alias="Token")
 
 
 class PeerEndRequest(Message):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TypedDict
 
 from pydantic import Field
 
@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.actors.rules.shapes import Shaped
 from node.cap.ways import WaysLeft, ways_past_block
 from node.models import Outgoing, Peer
 from node.peers.services import outgoing, peers
@@ -43,10 +44,25 @@ class OutgoingRequest(Message):
     state: str = Field("", alias="State", description="waiting or undelivered; empty: both.")
 
 
+class OutgoingEntry(TypedDict):
+    """A message that has not arrived, and `why`."""
+
+    id: int
+    did: str
+    name: str
+    behavior: str
+    state: str
+    since: str
+    tries: int
+    why: str
+    next_try_at: str | None
+    ended_at: str | None
+
+
 class OutgoingResponse(Message):
     """Messages that have not arrived, the oldest first."""
 
-    messages: list[dict[str, Any]] = Field(alias="Messages")
+    messages: list[Shaped[OutgoingEntry]] = Field(alias="Messages")
 
 
 class OneOutgoing(Message):
@@ -114,7 +130,7 @@ def peers_outgoing(call: Call, request: OutgoingRequest) -> OutgoingResponse:
     return OutgoingResponse(messages=[_entry(row) for row in rows[:1000]])
 
 
-def _entry(row: Outgoing) -> dict[str, Any]:
+def _entry(row: Outgoing) -> OutgoingEntry:
     return {
         "id": row.pk,
         "did": row.peer.did,

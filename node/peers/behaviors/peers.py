@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from types import MappingProxyType
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 
 from pydantic import Field
 
@@ -19,13 +19,16 @@ from node.actors.registry import Call, behavior
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY
 from node.actors.rules.message import Empty, Message
+from node.actors.rules.shapes import Shaped
 from node.models import Peer
+from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.delivery import Unreachable
-from node.peers.rules.host_view import ConnectedPeer, MemberRow
+from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, MemberRow, ScoreRow
 from node.peers.rules.multiaddr import way_of
 from node.peers.selectors.sightings import rtt_ms
 from node.peers.services import broadcasts, connections, hello, sending
 from node.peers.services import host as network_view
+from node.peers.services.broadcasts import BroadcastReply
 from node.peers.services.peers import own_record
 from node.status.behaviors import DidDocument
 
@@ -38,6 +41,31 @@ EXPIRY = Field(
 )
 
 
+class PeerEntry(TypedDict):
+    """A known site, and how this one reaches it."""
+
+    did: str
+    host: str
+    state: str
+    evidence: str
+    state_for_s: float | None
+    reach: str
+    via: str
+    relay: str
+    rtt_ms: float | None
+    score: float | None
+    last_seen: str | None
+    name: str
+    version: str
+    addresses: list[str]
+    known_by: str
+    connected: bool
+    topics: list[str]
+    since: str
+    last_error: str
+    clock_offset_ms: int | None
+
+
 class PeersListRequest(Message):
     """The page of the list."""
 
@@ -48,7 +76,7 @@ class PeersListRequest(Message):
 class PeersListResponse(Message):
     """The sites that are known here, by name; `Total` counts all of them."""
 
-    peers: list[dict[str, Any]] = Field(alias="Peers")
+    peers: list[Shaped[PeerEntry]] = Field(alias="Peers")
     total: int = Field(alias="Total")
 
 
@@ -58,8 +86,8 @@ class PeerAddrInfoResponse(Message):
     id: str
     listen_addr: str = Field(alias="listen_addr", description="Addresses, joined by commas.")
     did: DidDocument = Field(alias="DID")
-    record: dict[str, Any] = Field(alias="Record", description="The signed address record.")
-    network: dict[str, Any] = Field(
+    record: Shaped[RecordDocument] = Field(alias="Record", description="The signed address record.")
+    network: Shaped[HostState] = Field(
         alias="Network", description="The libp2p host: state (up, down, failed or off) and detail."
     )
 
@@ -153,7 +181,7 @@ class BroadcastRequest(Message):
 class BroadcastResponse(Message):
     """The outcome at each site."""
 
-    replies: list[dict[str, Any]] = Field(
+    replies: list[Shaped[BroadcastReply]] = Field(
         alias="Replies",
         description="did, name, outcome (delivered, refused, unreachable), and payload or problem.",
     )
@@ -162,7 +190,7 @@ class BroadcastResponse(Message):
 class PeersDhtResponse(Message):
     """The routing table of the DHT."""
 
-    peers: list[dict[str, Any]] = Field(
+    peers: list[Shaped[DhtRow]] = Field(
         alias="Peers", description="The id of each peer, its addresses and when it was last heard of."
     )
 
@@ -170,7 +198,7 @@ class PeersDhtResponse(Message):
 class PeerScoreResponse(Message):
     """The scores that the libp2p host gives to peers for their gossip."""
 
-    score: dict[str, Any] = Field(
+    score: Shaped[dict[str, ScoreRow]] = Field(
         alias="Score", description="By peer id: the score, its reasons and its meaning."
     )
 
@@ -180,7 +208,7 @@ def entry_of(
     live: ConnectedPeer | None = None,
     member: MemberRow | None = None,
     names: Mapping[str, str] = MappingProxyType({}),
-) -> dict[str, object]:
+) -> PeerEntry:
     """Return the entry of a known site in the list.
 
     `live`: its connection, as the libp2p host sees it; `member`: its state as a member of the network; `names`: names

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Self
+from typing import Any, Self, TypedDict
 from urllib.parse import urlsplit
 
 from capabilities.key.rules.did import DidFault, did_of, key_of
@@ -23,6 +23,7 @@ from capabilities.rules.gojson import (
 from capabilities.rules.hosts import loopback
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.token.rules.token_format import DidObject
 from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
 
 _PREFIX = b"dms:address:"
@@ -75,6 +76,19 @@ def place_check(text: str, *, of: str = "") -> str:
     return found
 
 
+class RecordDocument(TypedDict, total=False):
+    """An address record as JSON. `issued` and `exp` are nanoseconds since 1970."""
+
+    did: DidObject
+    name: str
+    peers: dict[str, str]
+    addresses: list[str]
+    issued: int
+    exp: int
+    tls: str
+    sig: str
+
+
 @dataclass(frozen=True, slots=True)
 class AddressRecord:
     """The addresses that a site publishes, signed; `peers` maps the peer ids of its nodes to their DIDs. Times in ns.
@@ -91,7 +105,7 @@ class AddressRecord:
     signature: bytes = b""
     tls: str = ""
 
-    def _unsigned(self) -> dict[str, Any]:
+    def _unsigned(self) -> RecordDocument:
         return {
             "did": {"uri": self.did},
             "name": self.name,
@@ -102,7 +116,7 @@ class AddressRecord:
             **({"tls": self.tls} if self.tls else {}),
         }
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> RecordDocument:
         """Return the record as a JSON object."""
         return self._unsigned() | {"sig": quote_bytes(self.signature)[1:-1]}
 

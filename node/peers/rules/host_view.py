@@ -47,6 +47,15 @@ class ScoreRow(TypedDict, total=False):
     BanReason: str
 
 
+class DhtRow(TypedDict):
+    """A peer in the routing table of the DHT. `Id` and `LastUsefulAt` are the names in the original."""
+
+    id: str
+    addresses: list[str]
+    Id: str
+    LastUsefulAt: str
+
+
 class HostState(TypedDict):
     """Whether the host runs, and where it listens."""
 

@@ -6,13 +6,13 @@ import json
 import time
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from capabilities.anchor.contexts import context_of
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import ProblemDocument, Refusal
 from capabilities.rules.times import NS
 from capabilities.selectors import site_context
 from node.actors.actor import local_actor
@@ -36,7 +36,17 @@ from node.peers.services.sending import (
 )
 
 
-def broadcast(behavior: str, topic: str, payload: Payload, *, timeout_s: float) -> list[dict[str, Any]]:
+class BroadcastReply(TypedDict, total=False):
+    """The `outcome` at one site: delivered, with its `payload`; or refused or unreachable, with the `problem`."""
+
+    did: str
+    name: str
+    outcome: str
+    payload: object
+    problem: ProblemDocument
+
+
+def broadcast(behavior: str, topic: str, payload: Payload, *, timeout_s: float) -> list[BroadcastReply]:
     """Send a broadcast to all known sites in parallel; return the outcome at each, in the order of the list of sites.
 
     `outcome` is `delivered` (with the answer in `payload`), `refused` or `unreachable` (with the reason in `problem`).
@@ -44,10 +54,10 @@ def broadcast(behavior: str, topic: str, payload: Payload, *, timeout_s: float) 
     """
     question = local_actor().compose(EMPTY, behavior, payload, reply=True, topic=topic, timeout_s=timeout_s)
     data = question.to_json()
-    entries: list[dict[str, Any]] = []
-    sent: list[tuple[dict[str, Any], Destination]] = []
+    entries: list[BroadcastReply] = []
+    sent: list[tuple[BroadcastReply, Destination]] = []
     for peer in Peer.objects.filter(blocked_at=None).order_by("pk"):
-        entry: dict[str, Any] = {"did": peer.did, "name": peer.name}
+        entry: BroadcastReply = {"did": peer.did, "name": peer.name}
         entries.append(entry)
         try:
             sent.append((entry, of_peer(peer)))
@@ -66,9 +76,9 @@ def broadcast(behavior: str, topic: str, payload: Payload, *, timeout_s: float) 
     return entries
 
 
-def _ended(refusal: Refusal) -> dict[str, Any]:
+def _ended(refusal: Refusal) -> BroadcastReply:
     outcome = "refused" if isinstance(refusal, RefusedThere) else "unreachable"
-    return {"outcome": outcome, "problem": refusal.problem()}
+    return {"outcome": outcome, "problem": cast("ProblemDocument", refusal.problem())}
 
 
 def _heard(to: Destination, question: Envelope, carried: tuple[bytes, str, float]) -> Any:

@@ -24,9 +24,10 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from capabilities.selectors import CONTEXT, site_context
 from capabilities.token.revocations import revocations_accept, revocations_since
+from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenFault, TokenList, subsumes, verify
 from node.models import Peer, PeerEvent
-from node.peers.rules.addresses import AddressRecord, clock_offset_ns
+from node.peers.rules.addresses import AddressRecord, RecordDocument, clock_offset_ns
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import outgoing
 from node.peers.services.peers import clock_note, own_record, peer_event, peer_learn, peer_seen
@@ -38,7 +39,7 @@ logger = logging.getLogger(__name__)
 TOKENS_MAX = 8
 
 
-def given(did: str) -> dict[str, Any] | None:
+def given(did: str) -> TokenListDocument | None:
     """Return the delegations that another site holds from this one, as a token list; None when it holds none."""
     context = site_context()
     found = [
@@ -149,7 +150,7 @@ def _hello(to: Destination, peer: Peer, ahead_ns: int) -> Answer:
     return ask(to, HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, ahead_ns=ahead_ns)
 
 
-def _told(name: str) -> dict[str, Any]:
+def _told(name: str) -> dict[str, RecordDocument]:
     """Return this site's record under `name`; nothing while the site has just started and knows no address."""
     record = own_record()
     return {name: record.document()} if record.addresses else {}

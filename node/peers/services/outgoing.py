@@ -6,7 +6,6 @@ import logging
 import random
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any
 
 from django.db import transaction
 from django.db.models import F
@@ -15,6 +14,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import moment_of
+from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.models import Outgoing, Peer
 from node.peers.rules.delivery import RefusedThere
@@ -91,7 +91,7 @@ def deliver(peer: Peer) -> int:
         sent += len(rows)
 
 
-def _together(rows: list[Outgoing]) -> dict[str, Any]:
+def _together(rows: list[Outgoing]) -> TokenListDocument:
     return TokenList(tuple(Token.parse(row.payload) for row in rows)).document()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from node.network.scores import Standing, explained, standing, total
-from node.peers.rules.host_view import ConnectedPeer, ScoreRow
+from node.peers.rules.host_view import ConnectedPeer, DhtRow, ScoreRow
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.connections.links import Links
 from workers.p2p.loop.connections.relays import relay_of
@@ -81,9 +81,9 @@ def _relay(ways: list[str]) -> str:
     return relays[0] if relays and all(relays) else ""
 
 
-def dht_rows(parts: Parts) -> list[dict[str, object]]:
+def dht_rows(parts: Parts) -> list[DhtRow]:
     """Return the routing table of the DHT; `Id` and `LastUsefulAt` are the names in the original."""
-    rows: list[dict[str, object]] = []
+    rows: list[DhtRow] = []
     heard = {peer: at for bucket in parts.dht.routing_table.buckets for peer, (_, at) in bucket.peers.items()}
     for peer, at in heard.items():
         try:

@@ -38,17 +38,17 @@ KINDS: Final = {
 }
 
 
-def money_in(amounts: Iterable[Mapping[str, str]]) -> list[Money]:
+def money_in(amounts: Iterable[Mapping[str, object]]) -> list[Money]:
     """Return the amounts of an answer."""
-    return [Money(Decimal(one["amount"]), one["currency"]) for one in amounts]
+    return [Money(Decimal(str(one["amount"])), str(one["currency"])) for one in amounts]
 
 
-def money_words(amounts: Iterable[Mapping[str, str]]) -> str:
+def money_words(amounts: Iterable[Mapping[str, object]]) -> str:
     """Write the amounts of an answer to the cent; empty if there are none."""
     return " and ".join(map(in_words, money_in(amounts)))
 
 
-def balance_words(amounts: Iterable[Mapping[str, str]]) -> str:
+def balance_words(amounts: Iterable[Mapping[str, object]]) -> str:
     """Write who owes what; empty if nobody does."""
     owed = (
         f"{'they owe' if one.amount > 0 else 'you owe'} {in_words(Money(one.amount.copy_abs(), one.currency))}"

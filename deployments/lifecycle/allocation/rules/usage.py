@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from capabilities.rules.refusal import Refusal
 
@@ -32,6 +32,74 @@ class GpuPortion(TypedDict, total=False):
     vram_used_bytes: int | None
     vram_used_by_all_bytes: int | None
     vram_granted_bytes: int
+
+
+class UsageHistory(TypedDict):
+    """The use of an allocation over time: one list for each figure. `at` has seconds since 1970."""
+
+    at: list[float]
+    cpu_percent: list[float | None]
+    rx_bytes_per_s: list[float | None]
+    tx_bytes_per_s: list[float | None]
+    read_bytes_per_s: list[float | None]
+    written_bytes_per_s: list[float | None]
+    ram_used_bytes: list[int | None]
+    ram_limit_bytes: list[int | None]
+    disk_used_bytes: list[int | None]
+    pids: list[int | None]
+    gpus: NotRequired[list[list[GpuPortion]]]
+    step_s: int
+
+
+class AllocationUsage(TypedDict):
+    """The present use of an allocation; null where nothing is measured."""
+
+    id: str
+    name: str
+    deployment_id: str
+    deployment: str
+    deployment_full_name: NotRequired[str]
+    node: str
+    executor: str
+    status: str
+    at: str | None
+    cpu_percent: float | None
+    rx_bytes_per_s: float | None
+    tx_bytes_per_s: float | None
+    read_bytes_per_s: float | None
+    written_bytes_per_s: float | None
+    cpu_percent_of_granted: float | None
+    cpu_cores_granted: float
+    ram_used_bytes: int | None
+    ram_limit_bytes: int | None
+    rx_bytes: int | None
+    tx_bytes: int | None
+    read_bytes: int | None
+    written_bytes: int | None
+    disk_used_bytes: int | None
+    disk_limit_bytes: int | None
+    pids: int | None
+    gpus: list[GpuPortion]
+    history: NotRequired[UsageHistory]
+
+
+class SampleDocument(TypedDict, total=False):
+    """A `Point` of an allocation as its provider sends it."""
+
+    allocation: str
+    at: str
+    attempt: int
+    cpu_ns: int | None
+    cpu_percent: float | None
+    ram_used_bytes: int
+    ram_limit_bytes: int | None
+    rx_bytes: int | None
+    tx_bytes: int | None
+    read_bytes: int | None
+    written_bytes: int | None
+    disk_used_bytes: int | None
+    pids: int
+    gpus: list[GpuPortion]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.placement.bids.rules.documents import WaveDocument
 
 EVERYBODY: Final = 1.0
 _WIDE: Final = 2.0**64
@@ -37,7 +38,7 @@ class Wave:
         """Return whether a provider should answer in this wave."""
         return self.above <= lot(request_id, node_id) < self.rate
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> WaveDocument:
         """Return the wave as a request carries it."""
         return {"Wave": self.number, "Above": self.above, "Rate": self.rate}
 

@@ -1,0 +1,50 @@
+"""The parts of a plan as JSON."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from deployments.spec.formats.answers import Reason
+from node.capability.rules.comparator import ComparedPart
+from node.machine.rules.ledger import LedgerDocument
+from node.machine.rules.resources import ResourcesView
+
+
+class PlannedPorts(TypedDict):
+    """The public ports that an ensemble node names, and how many more its machine chooses."""
+
+    static: list[int]
+    dynamic: int
+
+
+class PlannedPlace(TypedDict):
+    """The machine of the ensemble node `subject`. `site` is empty for this one, and `terms` make the `cost`."""
+
+    subject: str
+    peer: str
+    peer_id: str
+    site: str
+    site_name: str
+    cost: float
+    terms: dict[str, float]
+    price: dict[str, str]
+    compared: list[ComparedPart]
+    why: Reason
+    allocations: list[str]
+    resources: ResourcesView
+    ports: PlannedPorts
+
+
+class PlannedNeed(TypedDict):
+    """The resources that an allocation needs."""
+
+    subject: str
+    executor: str
+    type: str
+    needed: ResourcesView
+
+
+class PlanTotals(LedgerDocument):
+    """The resources that an ensemble needs, beside the ledger of the node."""
+
+    needed: ResourcesView

@@ -1,0 +1,13 @@
+"""The types of the site's answers. Only mypy sees them: `manage.py answers` writes them into `answers.pyi`.
+
+Use them in annotations, as in `answer: answers.PlanResponse`. They are the answers of this release, so a member that
+sites of earlier releases lack still needs `.get`.
+"""
+
+
+def _unchanged(method: object) -> object:
+    return method
+
+
+# For mypy, a function with one of these decorators returns the answer of its path, if that is a literal or `Final`.
+of_call = of_helper = of_whole = of_get = of_pages = _unchanged

@@ -1,0 +1,22 @@
+"""Tells the OpenAPI document the shapes of the members of REST resources.
+
+A serializer names the types of its JSON columns in `shapes`, and puts `@shaped` on each method that returns a shape.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import getdoc
+from typing import TypeVar, get_type_hints
+
+from drf_spectacular.utils import extend_schema_field
+
+from node.actors.rules.shapes import schema_of
+
+_Method = TypeVar("_Method", bound=Callable[..., object])
+
+
+def shaped(method: _Method) -> _Method:
+    """Describe the member of a `SerializerMethodField` by the return type and the docstring of its method."""
+    schema = schema_of(get_type_hints(method)["return"]) | {"description": getdoc(method)}
+    return extend_schema_field(schema)(method)

@@ -1,0 +1,109 @@
+"""Verbs that are declared with `says` and `lists`, and lines that the types of answers have corrected."""
+
+from __future__ import annotations
+
+import ast
+import json
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from dmsweb.api.answers.stub import STUB
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.show import address_lines
+from dmsweb.cli.main import run
+from node.actors.dispatch import find
+from tests.support.require import ROOT
+
+DECLARED = [
+    pytest.param(function, call, id=f"{file.stem}.{function.name}")
+    for file in sorted((ROOT / "dmsweb" / "cli").rglob("*.py"))
+    for function in ast.parse(file.read_text(encoding="utf-8")).body
+    for call in getattr(function, "decorator_list", ())
+    if isinstance(call, ast.Call) and ast.unparse(call.func) in ("says", "lists")
+]
+
+
+@pytest.fixture
+def site(monkeypatch):
+    """A site that gives its `answer` to every call, and keeps what it was `asked`."""
+    found = SimpleNamespace(answer={}, asked=[])
+
+    def call(session, path, payload):
+        found.asked.append((path, payload))
+        return found.answer
+
+    monkeypatch.setattr(Session, "call", call)
+    return found
+
+
+@pytest.mark.parametrize(("function", "call"), DECLARED)
+def test_a_declaration_fits_its_behavior(function, call):
+    """mypy sees neither the request of a declaration, nor whether it names the type of its behavior's answer."""
+    path, *rows = map(ast.literal_eval, call.args)
+    members = {field.alias or name for name, field in find(path).request.model_fields.items()}
+    assert {keyword.arg for keyword in call.keywords} - {"empty", "paged"} <= members
+    stub = STUB.read_text(encoding="utf-8")
+    kind = re.search(rf'"{path}".* -> (\w+):', stub)[1]
+    if rows:
+        kind = re.search(rf'^{kind} = .*"{rows[0]}": list\[(\w+)\]', stub, re.MULTILINE)[1]
+    typed = [ast.unparse(one.annotation) for one in function.args.args if rows or one.arg == "answer"]
+    assert typed in ([], [f"answers.{kind}"])
+
+
+def test_a_sentence_has_the_answer_and_the_parameters(site, capsys):
+    site.answer = {"Name": "data", "Node": "here", "State": "cancelled"}
+    assert run(["volume", "cancel", "7"]) == 0
+    assert site.asked == [("/dms/node/volume/copy/cancel", {"ID": 7})]
+    assert capsys.readouterr().out == "copy 7 to data on here: cancelled\n"
+
+
+def test_the_host_node_is_not_named(site):
+    assert run(["offboard"]) == run(["offboard", "--node", "far"]) == 0
+    assert [payload for _, payload in site.asked] == [{}, {"Node": "far"}]
+
+
+def test_a_list_is_a_table_or_a_sentence_or_the_answer(site, capsys):
+    site.answer = {"VMS": []}
+    assert run(["vm", "list"]) == 0
+    assert capsys.readouterr().out.startswith("no virtual machines; ")
+    site.answer = {"VMS": [{"Deployment": "lab", "Name": "vm", "State": "running", "Ports": []}]}
+    assert run(["vm", "list"]) == 0
+    assert capsys.readouterr().out.split() == [
+        "deployment",
+        "name",
+        "state",
+        "since",
+        "ports",
+        "lab",
+        "vm",
+        "Running",
+        "-",
+        "-",
+    ]
+    assert run(["vm", "list", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out) == site.answer
+
+
+def test_a_backup_without_a_size_is_listed(site, capsys):
+    backup = {"ID": 3, "Name": "data", "Node": "", "OwnerName": "", "CreatedAt": "", "Reason": "request"}
+    site.answer = {"Backups": [backup], "Total": 1}
+    assert run(["volume", "backups"]) == 0
+    assert capsys.readouterr().out.splitlines()[1].split() == [
+        "3",
+        "data",
+        "-",
+        "unknown",
+        "-",
+        "on",
+        "request",
+    ]
+
+
+def test_a_service_has_a_web_address_for_each_port_that_may_speak_http():
+    row = {"name": "web", "deployment_id": "abc", "status": "running", "type": "service"}
+    session = SimpleNamespace(client=SimpleNamespace(url="http://site"))
+    assert address_lines(session, [row | {"exposed": "8080 5432"}]) == [
+        "web address of web: http://site/deployments/abc/open/web/8080/"
+    ]
