@@ -58,7 +58,7 @@ def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
     page.get_by_label("Invitation link").fill(link)
     page.get_by_role("button", name="Show the invitation").click()
     page.get_by_role("button", name="Join", exact=True).click()
-    expect(page.locator("#peers")).to_contain_text(admin.site.url)
+    expect(page.locator("#nodes")).to_contain_text("Lends to you")
 
 
 def test_an_owner_pools_a_machine_sees_what_runs_on_it_and_pauses(sites: tuple[Site, Site]) -> None:
