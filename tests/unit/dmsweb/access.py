@@ -50,6 +50,7 @@ A: /dms/site/settings/get /dms/site/settings/set
 A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
 D: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/new /dms/node/deployment/plan
+D: /dms/node/deployment/plan/machines
 D: /dms/node/deployment/price /dms/node/deployment/price/limit
 D: /dms/node/deployment/consent/get /dms/node/deployment/consent/accept /dms/node/deployment/consent/own
 D: /dms/node/deployment/prune /dms/node/deployment/publish /dms/node/deployment/shutdown
@@ -176,7 +177,7 @@ V: images/ volumes/ volumes/<int:pk>/ api/v1/images/ api/v1/images/(?P<pk>[/.]+)
 V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/
 D: POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/ POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 V: api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/
-V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ deployments/
+V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ free/ deployments/
 V: notices/ notices/bell/ POST:notices/ notices/channels/ POST:notices/channels/
 V: capabilities/ search/
 V: peers/messages/ peers/topology/ peers/topology/sites/
