@@ -95,7 +95,9 @@ class Numbers(BidNumbers):
     audit_changes_max_bytes: int = 16_384
     audit_changes_max_rows: int = 50
     request_max_bytes: int = 1_048_576
-    database_requests_at_once: int = 32  # of all web processes on PostgreSQL; further requests wait
+    database_requests_at_once: int = (
+        24  # of all web processes on PostgreSQL; a signed one takes two connections
+    )
     request_head_max_bytes: int = 262_144  # the request line and all headers, with the cookies of services
     request_body_timeout_s: float = 10.0  # for requests of which only a few are read at once
 

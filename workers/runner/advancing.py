@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextvars import Context, copy_context
 from functools import partial
+from types import MappingProxyType
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance, deployments_advance
 from deployments.services.batches import together_or_apart
 from deployments.services.stop import ADVANCE
+from node.logger.rules.context import bind
 from node.logger.rules.spans import TRACES
 from node.wake import send
 from node.workers.rules import on_worker_node
@@ -36,10 +38,17 @@ class Advancer:
         self._due: dict[str, Context] = {}  # each with the ids of the request for which it works
         self._busy = False
 
-    def advance(self, deployment_ids: Iterable[str]) -> None:
-        """Advance deployments now, or with the next batch if another thread is at it."""
+    def advance(
+        self, deployment_ids: Iterable[str], requests: Mapping[str, str] = MappingProxyType({})
+    ) -> None:
+        """Advance deployments now, or with the next batch if another thread is at it.
+
+        `requests` has the id of the request for which a deployment advances, unless that is the caller's.
+        """
         with self._lock:
-            self._due |= dict.fromkeys(deployment_ids, copy_context())
+            for key in deployment_ids:
+                with bind(request=requests.get(key, "")):
+                    self._due[key] = copy_context()
             if self._busy or not self._due:
                 return
             self._busy = True

@@ -188,7 +188,11 @@ class Runner:
             over = Deployment.objects.filter(pk__in=removed, status__in=states.TERMINAL).order_by()
             wake_nodes(((self.node_id, key) for key in over.values_list("pk", flat=True)), CLEAN_UP)
         if news := [task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing]:
-            self._spawn(partial(self.advance, news))
+            self._spawn(
+                partial(
+                    self.advance, news, {task.job.allocation.deployment_id: task.request for task in done}
+                )
+            )
 
     def _being_removed(self) -> set[str]:
         """Return the deployments that must not end yet: one that has ended leaves nothing on the machine."""
@@ -199,7 +203,7 @@ class Runner:
         with self._bell:
             self._paused = [(action, until) for action, until in self._paused if until > now]
             paused = {(action.verb, action.subject): until for action, until in self._paused}
-            ended, requests, self._requests = frozenset(self._ended), self._requests, {}
+            ended, requests = frozenset(self._ended), dict(self._requests)
         assignments = self.assignments(ended, now)
         under_way = {task.action: task for task in self._tasks}
         node = NodeState(limits=LIMITS, ended=ended, under_way=under_way, paused=paused)
@@ -211,6 +215,12 @@ class Runner:
         with self._bell:
             self._ended -= collected | ended.difference(assignment.execution_id for assignment in assignments)
             self._tasks, self._next_at = (*self._tasks, *tasks), step.next_at
+            # A request counts until its deployment is at rest, so also for the actions that follow a start.
+            busy = {one.deployment_id for one in assignments if one.due_at}
+            busy |= {task.job.allocation.deployment_id for task in self._tasks}
+            for key in requests.keys() - busy:
+                if self._requests.get(key) == requests[key]:
+                    del self._requests[key]
         for task in tasks:
             self._spawn(partial(task.context.run, self._go_on, task, None))
 

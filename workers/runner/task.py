@@ -29,13 +29,13 @@ class Task:
     """Either a thread works on it, or its `report` waits for a pass, or it is `done`."""
 
     def __init__(self, action: Action, job: Job, request: str) -> None:
-        self.action, self.job = action, job
+        self.action, self.job, self.request = action, job, request
         self.context = Context()  # its log ids and its span outlast the change of threads
         self.report: Report | None = None
         self.done = False
         self.stored_progress = job.progress
         self.removing = False  # its end is stored, and its execution is still there
-        self._steps = self._traced(request)
+        self._steps = self._traced()
 
     def __str__(self) -> str:
         return f"{self.action.verb} of {self.action.subject}"
@@ -63,10 +63,10 @@ class Task:
             self.report, self.removing, self.done = None, False, True
             self.job.ring()
 
-    def _traced(self, request: str) -> Steps:
+    def _traced(self) -> Steps:
         allocation = self.job.allocation
         with (
-            bind(request=request, allocation=allocation.public_id, deployment=allocation.deployment_id),
+            bind(request=self.request, allocation=allocation.public_id, deployment=allocation.deployment_id),
             following(f"allocation_{self.action.verb}", allocation.deployment_id),
         ):
             leave_if_stopping()
