@@ -71,7 +71,6 @@ def overview(request: HttpRequest) -> HttpResponse:
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],
-        "pool": pool_shown(request, PoolRequest(ask=False)),
         "lending_paused": invocation.may(identity, LENDING) and LendingPause.objects.exists(),
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,

@@ -52,7 +52,7 @@ def test_a_start_that_the_engine_refuses_speaks_and_leaves_nothing(
 def test_out_of_memory_is_told_apart_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
     found, _ = rig.run("sh", "-c", "x=aaaaaaaa; while true; do x=$x$x; done", ram_bytes=16 << 20)
     assert (found.cause, found.exit_code) == (Cause.OOM_KILLED, 137)
-    assert str(16 << 20) in found.detail
+    assert "16 MiB" in found.detail
     execution_id = rig.start("sleep", "600")
     docker_client.containers.get(spec.container_name(rig.node, execution_id)).kill()
     found = rig.ended(execution_id)

@@ -17,9 +17,12 @@ from deployments.placement.pool.messages import (
     PoolSite,
     PoolTotals,
 )
-from node.machine.services.capacity import Fitting
+from node.machine.rules.gpus import subtract_gpus
+from node.machine.rules.resources import Resources
+from node.machine.services.balance import account_of
+from node.machine.services.capacity import Spare
 from node.models import Node
-from node.selectors import nodes_visible_to, own_site_name
+from node.selectors import amount_of, nodes_visible_to, own_site_name
 from node.workers.selectors import away_since, node_state
 
 
@@ -28,7 +31,12 @@ def pool_of(
 ) -> PoolResponse:
     """Return this site's machines and those of the `lenders`, as far as the request wants them."""
     now = timezone.now()
-    nodes = list(nodes_visible_to(identity).select_related("onboarding").order_by("name"))
+    nodes = list(
+        nodes_visible_to(identity)
+        .select_related("onboarding")
+        .prefetch_related("reservations")
+        .order_by("name")
+    )
     host = min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
     own = [_own(node, now, is_host=node is host) for node in nodes]
     sites = [PoolSite(name=own_site_name(), machines=own), *lenders]
@@ -50,13 +58,24 @@ def _own(node: Node, now: datetime, *, is_host: bool) -> PoolMachine:
         is_host=is_host,
     )
     if hasattr(node, "onboarding"):
-        spare = Fitting(node).spare()
+        spare = _spare(node, now)
         machine.centicores_free, machine.centicores = spare.free.cpu_centicores, spare.offered.cpu_centicores
         machine.memory_free_bytes, machine.memory_bytes = spare.free.ram_bytes, spare.offered.ram_bytes
         machine.gpus = [PoolGpus(**kind._asdict()) for kind in gpu_kinds(spare)]
         if machine.state == "ready" and not (spare.free.cpu_centicores and spare.free.ram_bytes):
             machine.state = "full"
     return machine
+
+
+def _spare(node: Node, now: datetime) -> Spare:
+    """Return what the ledger has free, from rows that were read for all nodes together."""
+    offered, held = amount_of(node.onboarding), account_of(node.reservations.all(), now).held()
+    free = Resources(
+        cpu_centicores=max(0, offered.cpu_centicores - held.cpu_centicores),
+        ram_bytes=max(0, offered.ram_bytes - held.ram_bytes),
+        gpus=subtract_gpus(offered.gpus, held.gpus)[0],
+    )
+    return Spare(free=free, whole=free, offered=offered)
 
 
 def _totals(sites: Sequence[PoolSite]) -> PoolTotals:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -104,7 +105,7 @@ def address_lines(session: Session, rows: Iterable[answers.Allocation]) -> list[
         for port in map(int, row.get("exposed", "").split())
         if port not in NEVER_HTTP
     }
-    site = f"{session.client.url}/deployments"
+    site = f"{session.client.url}/deployments" if pages else ""
     return [
         f"open {service} in a browser, with your login: {site}/{key[:8]}/open/{service}/{port}/"
         for (service, port), key in pages.items()
@@ -240,9 +241,9 @@ def reason_rows(reasons: list[Reason]) -> list[list[str]]:
     """Return the failed checks as rows of the table that `reasons_table` prints."""
     rows = []
     for reason in reasons:
-        where = " ".join(
-            filter(None, (reason.get("peer", ""), reason.get("subject") or reason.get("path", "")))
-        )
+        # People have not chosen the names of these ensemble nodes.
+        subject = re.sub(r"^(here|node\d+)$", "", reason.get("subject") or reason.get("path", ""))
+        where = f"{reason.get('peer', '')} {subject}".strip()
         rows.append(
             [
                 where,

@@ -91,7 +91,7 @@ def test_what_runs_or_belongs_to_others_is_not_deleted(site: Site) -> None:
     made = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))["EnsembleID"]
     with pytest.raises(Refusal) as runs:
         site.ask(site.alice, "delete", ID=made)
-    assert runs.value.code == "deployment_not_ended" and "shutdown" in runs.value.hint
+    assert runs.value.code == "deployment_not_ended" and f"./dms stop {made[:8]}" in runs.value.hint
     ended = finished(site, site.alice)
     with pytest.raises(Refusal) as stranger:
         site.ask(site.bob, "delete", ID=ended.pk)

@@ -85,3 +85,8 @@ def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
     kinds = gpu_kinds(Spare(whole=Resources(gpus=(idle, half)), offered=Resources(gpus=(idle, whole))))
     assert kinds == (GpuKind("NVIDIA L4", 24, free=1, offered=2),)
     assert Terms.parse(Terms(gpus=kinds).document()).gpus == kinds
+
+
+def test_home_fetches_the_sums_apart_and_they_count_lent_machines(browser, there):
+    assert "being asked" in browser.get("/").text and there.told == []
+    assert "on one machine" in browser.get("/free/").text and there.told == ["request"]

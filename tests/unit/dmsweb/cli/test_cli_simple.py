@@ -105,5 +105,5 @@ def test_a_service_has_a_web_address_for_each_port_that_may_speak_http():
     row = {"name": "web", "deployment_id": "abc", "status": "running", "type": "service"}
     session = SimpleNamespace(client=SimpleNamespace(url="http://site"))
     assert address_lines(session, [row | {"exposed": "8080 5432"}]) == [
-        "web address of web: http://site/deployments/abc/open/web/8080/"
+        "open web in a browser, with your login: http://site/deployments/abc/open/web/8080/"
     ]
