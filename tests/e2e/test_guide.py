@@ -1,4 +1,4 @@
-"""The commands of the guide, typed page by page in one folder, and the words that Troubleshooting quotes."""
+"""The commands of the guide, typed page by page, and the words that Troubleshooting quotes."""
 
 from __future__ import annotations
 
@@ -27,11 +27,22 @@ BROKEN: dict[str, dict[str, object]] = {
 }
 
 
-def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path) -> None:
+def readings() -> list[list[Path]]:
+    """The pages about the deployment `demo` are read in their order. A reader may begin at any other page."""
+    about_demo = [
+        page
+        for page in guide_pages()
+        if any(" demo" in step.line for step in steps_of(page) if isinstance(step, Typed))
+    ]
+    return [about_demo, *([page] for page in guide_pages() if page not in about_demo and any(steps_of(page)))]
+
+
+@pytest.mark.parametrize("pages", readings(), ids=lambda pages: pages[0].stem)
+def test_the_commands_of_the_guide_work_in_their_order(site: Site, tmp_path: Path, pages: list[Path]) -> None:
     launcher = tmp_path / "dms"
     launcher.write_text(f'#!/bin/sh\nexec {shlex.quote(str(ROOT / "dms"))} "$@"\n')
     launcher.chmod(0o755)
-    for page in guide_pages():
+    for page in pages:
         for step in steps_of(page):
             if not isinstance(step, Typed):
                 (tmp_path / step.path).parent.mkdir(exist_ok=True)

@@ -49,4 +49,4 @@ def test_what_is_not_there_says_how_to_find_what_is() -> None:
     with pytest.raises(Refusal) as refused:
         deployment_get(world.make_owner(), "nosuch")
     assert refused.value.status == 404
-    assert "./dms get deployments" in refused.value.hint
+    assert "./dms ps --all" in refused.value.hint

@@ -97,7 +97,7 @@ def test_offboard_refuses_while_work_runs_and_lists_it(node: Node) -> None:
     commit(node, Resources(100, GIB, GIB))
     with pytest.raises(Refusal, match="1 allocations hold resources of this machine: a") as caught:
         invoke(node, "/dms/node/onboarding/offboard")
-    assert caught.value.reasons[0].hint == "./dms shutdown d1"
+    assert caught.value.reasons[0].hint == "./dms stop d1"
     ledger.release(["a"])
     assert invoke(node, "/dms/node/onboarding/offboard") == {"success": True}
     with pytest.raises(Refusal, match="machine is not onboarded"):

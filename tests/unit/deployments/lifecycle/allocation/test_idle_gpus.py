@@ -91,7 +91,7 @@ def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
     samples(row, now, 0.0)
     assert idle_gpus(node, now) == idle_gpus(node, now) == []
     (first,) = notices()
-    assert "here.a holds GPU 0 and has not used it for 1 h" in first and "shutdown" in first
+    assert "here.a holds GPU 0 and has not used it for 1 h" in first and "./dms stop" in first
 
     Node.objects.filter(pk=node.pk).update(preferences={"idle_gpus": 2.0})
     assert idle_gpus(node, now) == []
@@ -117,4 +117,4 @@ def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
     host = world.make_node()
     assert idle_gpus(host, end) == idle_gpus(host, end, remote=True) == []
     (only,) = notices()
-    assert "shutdown" in only
+    assert "./dms stop" in only
