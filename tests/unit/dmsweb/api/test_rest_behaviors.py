@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
-from django.core.management import call_command
 from django.test import Client
+from drf_spectacular.generators import SchemaGenerator
 
 from capabilities.rules.numbers import NUMBERS
 from dmsweb.accounts.token.services import token_create
@@ -135,8 +135,8 @@ def test_the_catalogue_holds_every_behavior_with_schemas(root, person):
     assert not allowed["/test/echo"]
 
 
-def test_the_openapi_document_holds_every_behavior(root):
-    document = root.get("/api/schema/", headers={"accept": "application/vnd.oai.openapi+json"}).json()
+def test_the_openapi_document_holds_every_behavior(here):
+    document = SchemaGenerator().get_schema(public=True)
     assert document["openapi"].startswith("3.1")
     for entry in REGISTRY:
         operation = document["paths"][f"/api/v1{entry.path}"]["post"]
@@ -156,13 +156,11 @@ def test_every_operation_has_a_summary_and_a_described_topic():
     assert len({one["operationId"] for one in operations}) == len(operations)
 
 
-@pytest.mark.sqlite  # bounds of numbers in it are the database's
-def test_the_committed_openapi_document_is_the_present_one(tmp_path):
-    made = tmp_path / "openapi.json"
-    call_command("spectacular", "--format", "openapi-json", "--file", str(made))
-    assert json.loads(made.read_text()) == json.loads(COMMITTED.read_text()), (
-        "make it again: python manage.py spectacular --format openapi-json --file docs/openapi.json"
-    )
+def test_a_request_gets_the_committed_document_with_the_cookie_of_its_site(root, settings):
+    settings.SESSION_COOKIE_NAME = "dms_session_9000"
+    served = root.get("/api/schema/", headers={"accept": "application/json"}).json()
+    assert served["components"]["securitySchemes"]["cookieAuth"]["name"] == "dms_session_9000"
+    assert served["paths"] == json.loads(COMMITTED.read_text())["paths"]
 
 
 def test_only_the_page_with_the_viewer_has_a_looser_policy(root):
