@@ -214,6 +214,7 @@ def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:
         reasons=list(outlook.reasons),
         price_before=outlook.price_before.document(),
         price_after=outlook.price_after.document(),
+        lent=outlook.lent,
         ask=outlook.ask,
         consent=[dict(one) for one in outlook.consent] or None,
     )

@@ -144,6 +144,7 @@ class ChangePlanResponse(Message):
     reasons: list[Shaped[Reason]] = Field(alias="Reasons", description="Every failed check, as in a plan.")
     price_before: Shaped[TotalDocument] = Field(alias="PriceBefore", description=PRICE_SAYS)
     price_after: Shaped[TotalDocument] = Field(alias="PriceAfter", description=PRICE_SAYS)
+    lent: bool = Field(False, alias="Lent", description="A machine of another site takes part.")
     ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
     second_writer: bool = Field(
         False,

@@ -39,7 +39,10 @@ from node.pages.rules.formats import count
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """A difference with its gaps, and with the reasons why it does not fit. `ask` says why its author has to agree."""
+    """A difference with its gaps, and with the reasons why it does not fit. `ask` says why its author has to agree.
+
+    `lent` says that a machine of another site takes part. Only those cost this site's people money.
+    """
 
     difference: Difference
     fits: bool = True
@@ -48,6 +51,7 @@ class Outlook:
     price_after: Total = Total()
     ask: str = ""
     consent: tuple[Stranger, ...] = ()
+    lent: bool = False
 
 
 def outlook_of_first(owner: Identity, node: Node, given: Given, name: str, machines: Machines) -> Outlook:
@@ -55,15 +59,17 @@ def outlook_of_first(owner: Identity, node: Node, given: Given, name: str, machi
     made = plan(owner=owner, node=node, ensemble=given, usage=usage_of(node), name=name, machines=machines)
     found = Difference(difference(Ensemble(), made.trial.ensemble).allocations)
     ask = question_about(limit_of(owner), made).why
-    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask, tuple(made.consent))
+    consent, lent = tuple(made.consent), any(one["site"] for one in made.placements)
+    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask, consent, lent)
 
 
 def outlook_of(change: Change) -> Outlook:
     """Return the outlook of a change. It asks for bids, which bind nobody."""
     deployment, ensemble, found = change.deployment, change.ensemble, change.difference
     ended, before = deployment.status in states.TERMINAL, total_of(deployment)
+    lent = deployment.allocations.filter(node__site__gt="").exists()
     if not (found or ended):
-        return Outlook(found, price_before=before, price_after=before)
+        return Outlook(found, price_before=before, price_after=before, lent=lent)
     running = deployment.running_at is not None and not ended
     prices = prices_of(deployment, ensemble)
     reasons = [
@@ -86,16 +92,18 @@ def outlook_of(change: Change) -> Outlook:
             name: price_in(ensemble, name, bid.terms.price, bid.terms.rates, bid.terms.contract)
             for name, bid in fit.bids.items()
         }
+        lent |= any(bid.node.site for bid in fit.bids.values())
     elif fits:
         made = gate.Work.of(deployment, ensemble).planned()
         fits, reasons, consent = made.placeable and not made.consent, made.reasons, tuple(made.consent)
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
+        lent |= any(one["site"] for one in made.placements)
     after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
     limit = limit_of(change.author)
     asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
     found = with_gaps(found, ensemble, gaps) if running else found
-    return Outlook(found, fits, tuple(reasons), before, after, ask, consent)
+    return Outlook(found, fits, tuple(reasons), before, after, ask, consent, lent)
 
 
 def demand_price_agreed(change: Change, *, agreed: bool) -> None:

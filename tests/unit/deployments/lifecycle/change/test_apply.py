@@ -200,6 +200,7 @@ def test_the_price_is_that_of_the_whole_version_before_and_after(priced: Scene) 
         "3 EUR an hour",
         "4 EUR an hour",
     ]
+    assert plan["Lent"] is False
     priced.apply(shop(service(cores=0.5)))
     priced.work()
     assert total_of(priced.row).words == "4 EUR an hour"

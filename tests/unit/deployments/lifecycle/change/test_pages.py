@@ -9,6 +9,7 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
+from deployments.models import Part
 from deployments.spec.ensemble import parse
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
@@ -89,6 +90,22 @@ def test_a_wrong_value_is_named_and_kept(
 def test_a_version_that_does_not_fit_cannot_be_applied_from_its_review(pages: Pages) -> None:
     page = pages.post("change/", source=text(shop(service(cores=900))), base=1).content.decode()
     assert "Why it does not fit" in page and 'name="apply"' not in page
+
+
+def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) -> None:
+    Node.objects.update(price={"amount": "1", "core": "4", "currency": "EUR"})
+    scene.node.refresh_from_db()
+    scene.run(shop())
+
+    def review() -> str:
+        return Pages(scene).post("change/", source=text(shop(service(cores=0.5))), base=1).content.decode()
+
+    assert "EUR" not in review()
+    lent = world.make_node()
+    Node.objects.filter(pk=lent.pk).update(site="did:key:zother")
+    Part.objects.create(deployment=scene.row, site="did:key:zother", epoch=1)
+    scene.row.allocations.filter(name="db").update(node=lent)
+    assert "EUR an hour" in review()
 
 
 def test_a_draft_takes_in_what_somebody_has_applied_meanwhile(scene: Scene, pages: Pages) -> None:
