@@ -175,7 +175,7 @@ def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
         for verb in (("logs", ran), ("cp", f"{ran}/main:/out", str(tmp_path / "back"))):
             done = site.cli(*verb, check=False)
             assert "not in the backup" in done.stdout + done.stderr
-        assert "logs of ended allocations were not in the backup" in site.cli("show", ran).stdout
+        assert "logs of ended services were not in the backup" in site.cli("show", ran).stdout
         site.cli("down")
 
         assert "/rows" in site.cli("restore", str(whole), "--force").stdout

@@ -171,7 +171,7 @@ def test_a_demo_that_cannot_be_placed_says_why(site: Site) -> None:
     finally:
         site.cli("preferences", "--clear")
     assert done.returncode == 1
-    for said in ("the example is Failed", "not placed", "docker", "what to do"):
+    for said in ("the example is Failed", "no machine fits", "docker", "what to do"):
         assert said in done.stdout, done.stdout
 
 

@@ -167,7 +167,7 @@ def test_a_standby_takes_over_from_a_primary_that_is_cut_off_and_a_new_one_is_fo
     assert where(one, shop.key) == {"n": peer_of(two), "n-standby-1": peer_of(three)}
     assert (shop.settles(two), held(three)[1]) == (two, [])
     shown = one.cli("show", shop.key).stdout
-    assert "n.db~2: prepared to take over" in shown
+    assert "\ndb~2: prepared to take over" in shown
     assert "warning: a standby of n will not have what was written to /data of db" in shown
     shop.bed.cli("partition", f"{one.name},{three.name}|{two.name}")
     shop.settles(three)

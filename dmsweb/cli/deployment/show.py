@@ -187,7 +187,8 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 out.line(without_groups(f"{item['name']}{round_of(item)}: {note}", groups))
             if size := item.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
-                out.line(f"{item['name']}: its container keeps {show_bytes(size)} of files; {frees}")
+                name = without_groups(item["name"], groups)
+                out.line(f"{name}: its container keeps {show_bytes(size)} of files; {frees}")
         parts_table(out, document["shares"])
         out.table(
             table(
