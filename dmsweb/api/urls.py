@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from django.urls import include, path
+from drf_spectacular.views import SpectacularAPIView
 from rest_framework.routers import DefaultRouter, Route
 
 from deployments.access.exec.api import ExecSessionViewSet
@@ -19,10 +20,9 @@ from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView
 from dmsweb.api.behaviors import BehaviorView, CatalogueView, RootView
-from dmsweb.api.document import document_view
 from dmsweb.api.me import ApiTokenViewSet, AuditViewSet, GrantViewSet, MeView
 from dmsweb.api.problems import not_found_view
-from dmsweb.pages.api_reference import DocsView
+from dmsweb.pages.api_reference import DocsView, StoredDocument
 from node.machine.api import NodeEventViewSet, NodeViewSet, PortViewSet, ReservationViewSet
 from node.peers.api import (
     InvitationViewSet,
@@ -88,7 +88,7 @@ v1 = [
     path("<path:path>", BehaviorView.as_view(), name="behavior"),
 ]
 urlpatterns = [
-    path("schema/", document_view, name="schema"),
+    path("schema/", SpectacularAPIView.as_view(generator_class=StoredDocument), name="schema"),
     path("docs/", DocsView.as_view(url_name="schema"), name="docs"),
     path("v1/", include((v1, "api"))),
     path("<path:path>", not_found_view),

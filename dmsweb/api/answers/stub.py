@@ -9,9 +9,8 @@ from typing import Final
 from django.conf import settings
 from pydantic.json_schema import JsonSchemaValue
 
-from dmsweb.api.document import DOCUMENT
-
 STUB: Final = settings.BASE_DIR / "dmsweb" / "cli" / "common" / "answers.pyi"
+DOCUMENT: Final = settings.BASE_DIR / "docs" / "openapi.json"
 PREFIX: Final = "/api/v1"
 PLAIN: Final = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 HEAD: Final = """\
