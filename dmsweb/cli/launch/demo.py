@@ -24,6 +24,7 @@ from dmsweb.cli.launch.site import DEFAULT_PORT
 from dmsweb.launch import control
 from dmsweb.launch.listen import listening
 from dmsweb.launch.report import StartFault
+from dmsweb.pages.wording.rules.terms import in_page_words
 
 EXAMPLES = ROOT / "examples"
 MEMORY_DIVISOR = 4
@@ -218,9 +219,8 @@ def _people(out: Output, answer: dict[str, Any], once: bool) -> None:
         line(f"\n{answer['status']} with the {answer['executor']} executor; its log:\n")
         line(answer["log"])
     if answer["status"] != "Completed":
-        line(
-            f"\nthe example is {answer['status']}, not Completed: {answer['reason'] or 'the reason is not known yet'}"
-        )
+        why = in_page_words(answer["reason"]) or "the reason is not known yet"
+        line(f"\nthe example is {answer['status']}, not Completed: {why}")
         next_step(out, answer["reasons"])
     if answer["submit_to_running_s"] is not None:
         line(f"time from submit to running: {answer['submit_to_running_s']} s")
