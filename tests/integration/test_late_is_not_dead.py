@@ -75,9 +75,8 @@ def a_days_work(sites, folder):
         tree["allocations"]["client"] = client["allocations"]["one"]
         tree["nodes"]["home"] = {"allocations": ["client"], "peer": home.document["peer_id"]}
         apart = typed("deploy", "--name", "apart", "--wait", tree=tree)["id"]
-        assert until(lambda: column(home, CLIENT), "the first request over the private network") == [
-            "completed"
-        ]
+        first = until(lambda: column(home, CLIENT), "the first request over the private network")
+        assert first == ["completed"], home.json("show", apart)
         call(home, "shutdown", ID=apart)
 
         db = on(home, ensemble(f"echo started >>/data/rows; {SERVES}", volume=VOLUME))

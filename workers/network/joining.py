@@ -36,6 +36,8 @@ from workers.probes.network import own_address, routed_address
 logger = logging.getLogger(__name__)
 # It looks after the networks of virtual machines, too.
 EXECUTOR: Final = "docker"
+# A start goes on after `follow`, and its program looks names up at once. So one lost answer must not end the work.
+TRIES: Final = 4
 
 
 def deployments_here() -> list[str]:
@@ -56,7 +58,7 @@ def follow(deployment_id: str) -> None:
 def catch_up(deployment_id: str) -> None:
     """Carry out a plan that this node has not followed yet. It has the names of what a new instance has waited for."""
     router = Router.objects.filter(deployment=deployment_id, node=local_ids()[0]).first()
-    if router and (report := router.reported) and report.generation < router.planned.generation:
+    if router and (router.reported is None or router.reported.generation < router.planned.generation):
         follow(deployment_id)
 
 
@@ -72,13 +74,18 @@ def keep(deployment_id: str) -> bool:
         rows = Router.objects.filter(
             deployment=deployment_id, node=node_id, deployment__status__in=UNFINISHED
         )
-        try:
-            awaited = _carry_out(deployment_id, rows.select_related("deployment", "node").first())
-        except ExecutorError as error:
-            logger.warning("the private network of %s: %s; trying again later", deployment_id, error.detail)
-            return False
-        _TURNS[deployment_id[:1]] = deployment_id, begun, awaited
-        return awaited
+        router = rows.select_related("deployment", "node").first()
+        for _ in range(TRIES):
+            try:
+                awaited = _carry_out(deployment_id, router)
+            except ExecutorError as error:
+                logger.warning("the private network of %s: %s; trying again", deployment_id, error.detail)
+                if not error.transient:
+                    return False
+            else:
+                _TURNS[deployment_id[:1]] = deployment_id, begun, awaited
+                return awaited
+        return router is not None and _is_young(router)
 
 
 # The last turn under each lock: its deployment, when it began, and its result.
@@ -103,8 +110,11 @@ def _carry_out(deployment_id: str, router: Router | None) -> bool:
     )
     report = executor.join(wish)
     reported(deployment_id, router.node_id, report)
-    young = timezone.now() - router.changed_at < timedelta(seconds=NUMBERS.subnet_eager_s)
-    return young and _lacks_link(plan, report)
+    return _is_young(router) and _lacks_link(plan, report)
+
+
+def _is_young(router: Router) -> bool:
+    return timezone.now() - router.changed_at < timedelta(seconds=NUMBERS.subnet_eager_s)
 
 
 def _executor() -> Executor:

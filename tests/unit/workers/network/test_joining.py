@@ -1,0 +1,61 @@
+"""A node carries out the plan of a private network before a start, also if its engine loses an answer."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.models import Router
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.access.subnet.routers import Machines, spread, with_engine
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import unreachable
+from workers.network import joining
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def router(monkeypatch):
+    """This node's part of a network over two machines, for which it has no report yet."""
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    host, other = (with_engine(world.make_node()) for _ in range(2))
+    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
+    monkeypatch.setattr(joining, "local_ids", lambda: (host.pk, host.identity.did))
+    node_beat(other, timezone.now(), starting=True)
+    deployment = world.submit(host, world.make_owner(), spread({"web": host.peer_id, "db": other.peer_id}))
+    while not Router.objects.exists():
+        deployment_advance(deployment.pk)
+    return Router.objects.get(node=host)
+
+
+def engine_with(monkeypatch, faults):
+    def join(wish):
+        if faults:
+            raise faults.pop()
+        return Machines().report(wish.plan, wish.member_id)
+
+    monkeypatch.setattr(joining, "_executor", lambda: SimpleNamespace(join=join))
+
+
+def test_the_plan_is_carried_out_although_answers_get_lost(router, monkeypatch):
+    engine_with(monkeypatch, [unreachable("no answer")] * (joining.TRIES - 1))
+    joining.catch_up(router.deployment_id)
+    router.refresh_from_db()
+    assert router.reported.generation == router.planned.generation
+
+
+def test_the_task_looks_again_soon_while_the_engine_is_away(router, monkeypatch):
+    engine_with(monkeypatch, [unreachable("no answer")] * joining.TRIES)
+    assert joining.keep(router.deployment_id)
+
+
+def test_what_the_engine_refuses_is_not_asked_again(router, monkeypatch):
+    engine_with(monkeypatch, faults := [ExecutorError(Cause.START_FAILED, "no")] * 2)
+    assert not joining.keep(router.deployment_id)
+    assert len(faults) == 1
