@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import json
 import os
 from collections import Counter
@@ -56,7 +57,7 @@ def a_days_work(sites, folder):
 
     def ended(keys):
         rows = [row for row in home.read("/deployments/", limit=100)["items"] if row["id"] in keys]
-        assert [row["reason"] for row in rows if row["status"] == "Failed"] == []
+        assert [row["reason"] for row in rows if row["status"] == "Failed"] == [], faults_of(home)
         return all(row["status"] in TERMINAL for row in rows)
 
     with ExitStack() as stack:
@@ -110,6 +111,10 @@ def a_days_work(sites, folder):
     leave_nothing(home)
     until(lambda: [held(site) for site in sites] == before, "empty ledgers")
     until(lambda: not any(map(left_over, sites)), "engines without leftovers")
+
+
+def faults_of(site):
+    return "\n".join(re.findall(r"Traceback.*?\n\w.*?\n", site.log("worker"), re.DOTALL)[-3:])
 
 
 def left_over(site):

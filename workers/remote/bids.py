@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 
-from django.db import close_old_connections
+from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -202,6 +202,10 @@ def bids_of(request: BidRequest, peer: Peer) -> None:
     except Refusal as refusal:
         late = isinstance(refusal, Unreachable) and refusal.step == "answer"
         rounds.round_silent(request, peer.did, f"{rounds.LATE}: {refusal.detail}" if late else refusal.detail)
+    except DatabaseError as fault:
+        # That is this site's own trouble, and says nothing about the other one.
+        logger.warning("bids of %s: %s; it is asked again", peer, fault)
+        rounds.round_silent(request, peer.did, rounds.UNASKED)
     except Exception:
         logger.exception("bids of %s", peer)
         rounds.round_silent(request, peer.did, "its answer could not be used")
