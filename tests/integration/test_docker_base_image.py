@@ -82,7 +82,7 @@ def test_a_machine_unlike_the_engine_says_so(
     monkeypatch.setattr(base_image.platform, "machine", lambda: "riscv64")  # type: ignore[attr-defined]
     with pytest.raises(ExecutorError, match="riscv64") as refusal:
         obtain(reserved, tmp_path)
-    assert refusal.value.cause is Cause.IMAGE_MISSING
+    assert refusal.value.cause is Cause.START_FAILED
 
 
 def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
