@@ -18,6 +18,7 @@ from capabilities.paging import under
 from deployments.access.subnet import admin as _subnet  # noqa: F401
 from deployments.billing.cost import admin as _cost  # noqa: F401
 from deployments.lifecycle.array import admin as _array  # noqa: F401
+from deployments.lifecycle.chain import admin as _chain  # noqa: F401
 from deployments.lifecycle.schedule import admin as _schedule  # noqa: F401
 from deployments.models import (
     DOCUMENTS,
@@ -56,6 +57,7 @@ from deployments.placement.queue.views import queue as queue_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
 from deployments.spec.ensemble.model import EXECUTORS, AllocationType
+from deployments.storage.dataset import admin as _dataset  # noqa: F401
 from deployments.storage.transfer import admin as _transfer  # noqa: F401
 from deployments.views import (
     DELETE,

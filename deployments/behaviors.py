@@ -84,7 +84,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         team=team,
         replaces=request.replace,
     )
-    gate.ask(work, agreed=request.agreed, queue=request.queue)
+    gate.ask(work, agreed=request.agreed, queue=request.queue or bool(request.after))
     deployment = deployment_submit(
         owner=call.invoker,
         node=call.node,
@@ -100,6 +100,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         machines=machines,
         replace_same=request.replace,
         pull=request.pull,
+        after=request.after,
     )
     warnings = [
         problem.document()

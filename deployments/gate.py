@@ -32,6 +32,7 @@ from deployments.services.confinement import refuse_forbidden
 from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import demand_datasets
 from deployments.storage.volume.places import request_for
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total
 from node.machine.services.hardware import usage_of
@@ -200,11 +201,12 @@ def admit(
     charged: bool = True,
     instead: str = "",
 ) -> None:
-    """Raise Refusal unless the owner's consent, budget and quota allow the work. Call this in its transaction.
+    """Raise Refusal unless the owner's rights, consent, budget and quota allow the work. Call this in its transaction.
 
     `offers` are those of other sites that it takes, and `instead` says what else would work. Work that is not
     `charged` costs no more than it does already, and so goes on when the budget is used up.
     """
+    demand_datasets(work.owner, work.ensemble)
     if offers:
         demand_allowed(work.allowed_sites(), offers, instead=instead)
     if charged:

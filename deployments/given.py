@@ -11,6 +11,7 @@ from capabilities.models import Identity
 from deployments.placement.quota.services import limits_of
 from deployments.spec.ensemble import Parsed, parse, parse_document
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import with_datasets
 from deployments.storage.image.services import with_images
 from deployments.storage.secret.services import with_logins
 from deployments.storage.volume.services import volumes_adopted
@@ -43,7 +44,7 @@ def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Gi
 
 def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
     """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
-    config = with_images(owner, with_logins(owner, ensemble))
+    config = with_datasets(owner, with_images(owner, with_logins(owner, ensemble)))
     return bound_runtime(owner, volumes_adopted(owner, config))
 
 

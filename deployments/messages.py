@@ -10,6 +10,7 @@ from pydantic import Field, ValidationInfo, field_validator
 from capabilities.rules.times import point
 from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
+from deployments.lifecycle.chain.rules import AFTER_MAX
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
@@ -26,6 +27,7 @@ PUBLIC_SAYS = (
 OUTCOME_SAYS = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 PULL_SAYS = "Ask the registries for the images that the tags name now, and run those."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
+AFTER_SAYS = "It holds no room until these have ended, and then waits in the queue."
 MACHINES_SAYS = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
 CONSENT_SAYS = (
     "Sites that have a place for it once its owner accepts them: site (DID), name, machines, price."
@@ -39,6 +41,16 @@ ORIGINAL_STATES = (
 GO_ZEROS = (0, "", "0001-01-01T00:00:00Z")
 SILENT_SAYS = "Its sites and nodes that do not answer at present. They get the wish when they are back."
 UNREACHED_SAYS = "Sites and nodes that could not be told yet to stop their part of the deployment."
+
+
+class After(Message):
+    """A deployment or an array for whose end new work waits."""
+
+    name: str = Field(alias="Name", min_length=1, max_length=300, description="Its id or name.")
+    any_end: bool = Field(False, alias="AnyEnd", description="It need not succeed.")
+    results: str = Field(
+        "", alias="Results", max_length=1_000, description="The folder at which its results are mounted."
+    )
 
 
 class NewDeploymentRequest(Message):
@@ -89,6 +101,9 @@ class NewDeploymentRequest(Message):
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
     machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_SAYS} Default: any.")
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
+    after: list[After] = Field(
+        default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_SAYS
+    )
 
 
 class NewDeploymentResponse(Message):

@@ -147,11 +147,12 @@ class ConnectionSource(Protocol):
     """Connects to TCP ports of running allocations on any node."""
 
     async def open(
-        self, allocation_id: str, port: int, factory: Callable[[], asyncio.Protocol]
+        self, allocation_id: str, port: int, factory: Callable[[], asyncio.Protocol], host: str = ""
     ) -> tuple[asyncio.Transport, asyncio.Protocol]:
         """Connect to a port of the allocation's current attempt; raise `Unopened` with the reason if that fails.
 
-        The result is that of `loop.create_connection`, wherever the allocation runs.
+        The result is that of `loop.create_connection`, wherever the allocation runs. With `host`, the port is one of
+        that host, as the container reaches it.
         """
 
 
@@ -233,6 +234,8 @@ class Outside:
     volumes: Callable[[str], list[str]] | None = None
     # Returns the store of an owner's files, from the owner's DID.
     files: Callable[[str], FileStore] | None = None
+    # Returns the store with the original of a dataset's version, from its digest. Raises Refusal.
+    original: Callable[[str], FileStore] | None = None
     results: ResultSource | None = None
     # Stores the files of a Git repository for an owner, from the owner's DID.
     repository: Callable[[str, Repository], Fetched] | None = None

@@ -18,6 +18,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from deployments.access.open.publishing import publications_end
 from deployments.billing.usage.services import usage_keep
+from deployments.lifecycle.chain.selectors import open_waits
 from deployments.models import (
     Allocation,
     AllocationSample,
@@ -128,6 +129,8 @@ def take_away(removed: Callable[[str], None]) -> int:
     # Keep a job until its orchestrator knows that it has ended, or that site would start it again on another node.
     unheard = Job.objects.filter(over=False, confirmed_at__gt=since)
     marked = marked.exclude(pk__in=unheard.values("pk"))
+    # Keep one until the work that waits for it has seen its end, and has its results.
+    marked = marked.exclude(pk__in=open_waits().filter(met=False).values("after"))
     for key in list(marked.values_list("pk", flat=True)):
         for rows in _below(key):
             while chosen := list(rows.order_by("pk").values_list("pk", flat=True)[:DELETE_AT_ONCE]):

@@ -167,6 +167,15 @@ RULES: list[Rule] = [
         kept_s=NUMBERS.event_retention_s,
         only=~Q(state__in=sorted(TRANSFER_OPEN)),
     ),
+    Stays(model="deployments.Dataset", why="one for each name under which a person has published a volume"),
+    Stays(
+        model="deployments.DatasetVersion",
+        why="at most `dataset_versions_max` for each, until they are withdrawn",
+    ),
+    Stays(model="deployments.DatasetCopy", why="one for each machine that has a version, with which it goes"),
+    Stays(
+        model="deployments.Wait", why="a few for each deployment or array that has waited, with which they go"
+    ),
     Stays(model="deployments.VolumeBackup", why="at most one for each volume, with which it goes"),
     Swept(
         model="node.Volume",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -21,17 +21,21 @@ from deployments import gate
 from deployments.access.open.publishing import publications_pass_on
 from deployments.billing.cost.services.cover import demand_contracts, demand_room_under
 from deployments.given import Given, completed, read_given, with_runtime
+from deployments.lifecycle.chain.selectors import waiting_reason
+from deployments.lifecycle.chain.waits import waits_for
 from deployments.lifecycle.content.services import pulled
 from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, feels_rights
 from deployments.lifecycle.rights.services import rights_on, tight_warnings
 from deployments.lifecycle.version.hours import hours_follow
 from deployments.lifecycle.version.services import version_create
+from deployments.messages import After
 from deployments.models import Deployment
 from deployments.placement.bids.rules.request import PARTS_SINCE
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.placement.consent.rules import Machines
 from deployments.placement.queue.services.queue import refuse_full
+from deployments.placement.quota.services import demand_within
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
 from deployments.rules.names import name_checked
@@ -98,11 +102,13 @@ def deployment_submit(
     pull: bool = False,
     machines: Machines = Machines.ANY,
     series: str = "",
+    after: Sequence[After] = (),
 ) -> Deployment:
     """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
 
     `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
     one is prepared. `pull`: it runs the images that the tags name in their registries now. `series`: see the field.
+    `after`: it waits for the end of these first, and then in the queue.
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
@@ -111,10 +117,12 @@ def deployment_submit(
     refuse_unready(owner, node, config)
     config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
+    queue = queue or bool(after)
     wait_s = queue_seconds(queue_s) if queue else None
     if queue:
         refuse_full(node, owner)
     called = name_of(config, name) if series else name_checked(name_of(config, name))
+    waits = waits_for(owner, called, config, after)
     if not replace_same:
         refuse_second_writer(owner, called, config)
     volumes = volumes_told(owner, config, called)
@@ -123,7 +131,10 @@ def deployment_submit(
         before = predecessors_take(owner, called) if replace_same else []
         predecessors = [old.pk for old in before]
         work = gate.Work(owner=owner, node=node, ensemble=config, name=called, machines=machines, team=team)
-        gate.admit(work, now, predecessors=predecessors)
+        if waits:
+            demand_within(owner, demand, config.max_runtime_s)
+        else:
+            gate.admit(work, now, predecessors=predecessors)
         if not any(spec.peer for spec in config.nodes.values()):
             dids = {one.did for one in config.contracts.values()}
             demand_room_under(dids, demand.parts, Predecessors(frozenset(predecessors)), empty=queue)
@@ -141,6 +152,8 @@ def deployment_submit(
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),
+            awaits=True if waits else None,
+            reason=waiting_reason(waits) if waits else "",
             queue_wanted=queue,
             queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
             deadline_at=now + timedelta(seconds=seconds),
@@ -148,6 +161,7 @@ def deployment_submit(
             updated_at=now,
         )
         record(deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status)
+        deployment.waits.add(*waits, bulk=False)
         notices_record(deployment, config, bounded, given.parsed)
         for told in volumes:
             record(deployment, EventKind.NOTICE, told.sentence, volume=told.document())

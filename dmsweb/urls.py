@@ -31,6 +31,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("volumes/", include("deployments.storage.volume.urls")),
     path("volumes/", include("deployments.access.browse.urls")),
     path("volumes/", include("deployments.storage.backup.urls")),
+    path("volumes/", include("deployments.storage.dataset.urls")),
     path("images/", include("deployments.storage.image.urls")),
     path("schedules/", include("deployments.lifecycle.schedule.urls")),
     path("secrets/", include("deployments.pages.secrets")),

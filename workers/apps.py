@@ -23,6 +23,7 @@ class WorkersConfig(AppConfig):
         from workers.remote.results import AllocationResults
         from workers.storage.backup.access import repository_open
         from workers.storage.backup.volumes.restoring import entries_in
+        from workers.storage.dataset.store import original_of
         from workers.storage.files.git import fetched
         from workers.storage.files.store import Store
         from workers.storage.volume.folders import volume_names
@@ -44,6 +45,7 @@ class WorkersConfig(AppConfig):
         DEPLOYMENTS.terminals = AllocationTerminals()
         DEPLOYMENTS.connections = AllocationConnections()
         DEPLOYMENTS.results = AllocationResults()
+        DEPLOYMENTS.original = original_of
         DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
         DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)
         DEPLOYMENTS.backed_up = entries_in

@@ -156,6 +156,7 @@ class Numbers(BidNumbers):
     files_max_count: int = 250_000  # files and folders of one folder that travels
     files_max_bytes: int = 64 * (1 << 30)
     files_beside_max_bytes: int = 1 << 30  # of a folder beside a compose file
+    dataset_versions_max: int = 100  # of one name
     files_of_owner_max_bytes: int = 128 * (1 << 30)
     files_kept_s: float = 7 * 86_400.0  # that nobody uses; a new upload then sends only what changed
     files_clean_s: float = 3_600.0
@@ -267,6 +268,7 @@ class Numbers(BidNumbers):
         20  # queued deployments whose start is foreseen, so that later ones cannot delay it
     )
     queue_told_max: int = 50  # queued deployments whose position and reason are kept up to date
+    waiting_max: int = 1_000  # deployments of one owner that wait for other work
     array_tasks_max: int = 100_000
     array_tasks_kept_max: int = 1_000_000  # in all arrays of one person
     arrays_running_max: int = 20  # of one person

@@ -33,6 +33,7 @@ def under_way(node: Node, now: datetime) -> list[str]:
         waiting = waiting.exclude(calm & starting & ~Exists(other))
     # Queued deployments are left out too: `queue.next_ones` returns them when it is their turn.
     waiting = waiting.exclude(in_queue() & Q(queue_until__gt=now))
+    waiting = waiting.exclude(awaits=True, desired=Desired.RUN)
     return list(waiting.order_by("created_at").values_list("pk", flat=True))
 
 

@@ -108,6 +108,7 @@ class Facts:
     asked_at: datetime | None = None  # of the last bid request
     bidding: Bidding = None
     sought: str = ""  # the ensemble node for which the last round has sought a standby
+    awaits: bool = False  # for the end of other work
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None

@@ -109,6 +109,7 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         ended=deployment.completed_at is not None,
         round=deployment.attempt,
         bidding=bidding,
+        awaits=bool(deployment.awaits),
         queue_wanted=deployment.queue_wanted,
         queued=deployment.queued_at is not None,
         queue_until=deployment.queue_until,

@@ -92,6 +92,8 @@ def reconcile(facts: Facts, now: datetime) -> Plan:
     """Return what to do next. Each rule sees the facts as the actions before it leave them."""
     if facts.ended:
         return Plan(facts, (), facts)
+    if facts.awaits and facts.desired is Desired.RUN:
+        return Plan(facts, (), *with_status(facts, now))
     actions: list[Action] = []
     draft = facts
 

@@ -21,6 +21,7 @@ from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.chain.selectors import waiting_reason
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
 from deployments.placement.bids.services.predecessors import replaced_by
@@ -220,7 +221,9 @@ def deployment_start(
         )
         if deployment.update_id or not {row.pk for row in unfinished} <= {row.pk for row in starting}:
             deployment.running_at = now  # no launch: an update watches it, or the others stay as they ended
-        deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors"])
+        if deployment.awaits:
+            deployment.reason = waiting_reason(deployment.waits.all())
+        deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors", "reason"])
         record(deployment, EventKind.START, f"{name} started it again", actor=actor)
         succession_record(deployment, before)
         if not before and had_successor(deployment):

@@ -10,6 +10,7 @@ from deployments.models.allocation import (
 )
 from deployments.models.array import Array, ArrayTask
 from deployments.models.bids import Bid, BidRequest
+from deployments.models.chain import Wait
 from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
@@ -26,16 +27,21 @@ from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part, Share
-from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
+from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVersion
+from deployments.models.storage.secret import AllocationSecrets, Secret
+from deployments.models.storage.transfer import Transfer, VolumeBackup
 from deployments.models.subnet import Router, Subnet
-from deployments.models.transfer import Transfer, VolumeBackup
 from deployments.models.usage import UsageHour
 from deployments.models.version import Hook, HookCall, Update, Version
 from deployments.models.vm import VmImage
 
 __all__ = [
     "DOCUMENTS",
+    "Dataset",
+    "DatasetCopy",
+    "DatasetVersion",
+    "Wait",
     "LOCK_ORDER",
     "OF_ARRAY",
     "RESTARTING",

@@ -48,6 +48,12 @@ class Array(Recorded):
     held_at = models.DateTimeField(null=True, blank=True, help_text="Since then no task could start.")
     watched_at = models.DateTimeField(null=True, blank=True, help_text="When its owner last watched it.")
     ended_at = models.DateTimeField(null=True, blank=True)
+    awaits = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+    )
+    grid = models.JSONField(
+        default=list, blank=True, help_text="The names of its variables, each with its values."
+    )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     ensemble = models.JSONField(help_text="The parsed ensemble (V1) of every task, without its variables.")
 

@@ -160,6 +160,10 @@ class Deployment(Recorded):
     queued_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Waits in the queue since then."
     )
+    # This may be null, so that SQLite adds it without copying the table.
+    awaits = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+    )
     # The span in which the row was created (`deployments/tracing.py`); empty while traces are off.
     trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
     created_at = models.DateTimeField(default=timezone.now, editable=False)

@@ -9,6 +9,7 @@ from typing import Any
 from django.core.paginator import Page, Paginator
 from django.db.models import Count, F
 
+from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
 from deployments.pages.rules.graph import Drawing, Member, Vertex, Way, draw
 from deployments.placement.graph.rules import word_of, worst
@@ -16,6 +17,7 @@ from deployments.placement.graph.selectors import edge_ends, ensemble_graph
 from deployments.placement.matching import TERMS
 from deployments.placement.services.choice import comparison, priced_of, weights_for
 from deployments.remote.selectors import nodes_of
+from deployments.storage.dataset.selectors import Travel
 from node.capability.rules.comparator import Line
 from node.graph.rules import Edge
 from node.machine.rules.resources import Resources, sum_of
@@ -191,7 +193,7 @@ def _compared(
     for name in {bid.ensemble_node for bid in offers}:
         parts = [body["allocations"][item]["resources"] for item in body["nodes"][name]["allocations"]]
         needed[name] = sum_of([Resources.parse(part) for part in parts])
-    results = comparison(priced_of(offers), needed, weights)
+    results = comparison(priced_of(offers), needed, weights, Travel(ensemble_in(deployment.version_id)))
     return {
         bid.pk: tuple(
             line if line.counted is None else replace(line, counted=bid.terms.get(line.part, 0.0))

@@ -16,6 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import PREVIOUS, LogQuery
+from deployments.access.open.rules import HOST_PATTERN
 from deployments.lifecycle.allocation.rules.usage import SampleDocument
 from deployments.rules.browsing import Act, Pausing
 from node.actors.rules.message import Message
@@ -134,6 +135,9 @@ class RemoteOpenRequest(OfAllocation):
     """A TCP port of a running allocation of the ensemble in the path."""
 
     port: int = Field(alias="Port", ge=1, le=65_535)
+    host: str = Field(
+        "", alias="Host", pattern=HOST_PATTERN, description="Connect to this host, from inside the container."
+    )
 
 
 class RemoteExecRequest(ExecOptions):

@@ -42,7 +42,7 @@ def predecessors_take(owner: Identity, name: str, only: Collection[str] | None =
         rows = [row for row in rows if not {row.pk, *row.predecessors}.isdisjoint(only)]
     going = {row.pk for row in rows if not row.stopping}
     for row in rows:
-        if row.queued_at is not None or not going.isdisjoint(row.predecessors):
+        if row.awaits or row.queued_at is not None or not going.isdisjoint(row.predecessors):
             stop_ask(row, f"replaced by a new deployment of {owner}", actor=owner.did)
     return rows
 

@@ -87,6 +87,8 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
     async def reach(self, factory: Factory) -> Connected:
         """Connect to the instance that serves now. All connections of a ticket go to the same copy."""
         ticket = self.ticket
+        if ticket.site or ticket.host:  # these have chosen their instance
+            return await connect_to(ticket.allocation, ticket.port, factory, ticket.host)
         rows = Allocation.objects.filter(pk=ticket.allocation).values_list("deployment_id", "name")
         deployment, name = await database_sync_to_async(rows.get)()
         port = service_port(deployment, ticket.service or name, ticket.port)
@@ -160,10 +162,6 @@ class SitePortConsumer(PortConsumer):
         if found[: len(SCHEME)].lower() != SCHEME:
             raise Refusal("ticket_spent", "there is no ticket", status=403)
         return ticket_read(found[len(SCHEME) :].decode("latin-1").strip())
-
-    async def reach(self, factory: Factory) -> Connected:
-        """Connect to the instance of the ticket. The other site has chosen it."""
-        return await connect_to(self.ticket.allocation, self.ticket.port, factory)
 
     async def holder(self) -> Holder:
         """Return the site, and its person who has the job."""

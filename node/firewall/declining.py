@@ -21,7 +21,7 @@ def firewall_reasons(
 ) -> list[Reason]:
     """Return why the node cannot guard work with these executors, each given with its path in the ensemble.
 
-    `sealed`: the ensemble asks for no way out, which the node's owner cannot waive. A node that has not proved its
+    `sealed`: the ensemble has `egress`, which the node's owner cannot waive. A node that has not proved its
     firewall yet declines nothing, because its executor starts no guarded work before the proof.
     """
     standing = standing_of(node)

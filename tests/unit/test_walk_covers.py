@@ -12,7 +12,7 @@ LEFT_OUT = {
         deployment/volume/delete deployment/volume/files deployment/volume/keep deployment/volume/receive
         ensemble/{id}/allocation/exec ensemble/{id}/allocation/open ensemble/{id}/allocation/restart
         ensemble/{id}/allocation/shutdown ensemble/{id}/allocation/start ensemble/{id}/secrets
-        node/allocation/inbox/start
+        deployment/volume/forget node/allocation/inbox/start
     """,
     "The walk invokes it once, before its first step.": """
         backup/set node/capability/set organisation/member organisation/new team/new token/new user/add
@@ -47,7 +47,8 @@ LEFT_OUT = {
         node/volume/backup/choose
     """,
     "It lets people reach a service, and the walk's service has no port. The matrix of shares tries it.": """
-        node/deployment/open node/deployment/open/client/end node/deployment/open/client/new
+        node/allocation/exec/connect node/deployment/open node/deployment/open/client/end
+        node/deployment/open/client/new
         node/deployment/open/token/new node/deployment/open/token/revoke node/deployment/publish
     """,
     "It concerns secrets, images or templates, which the model does not have.": """

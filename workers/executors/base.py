@@ -282,6 +282,9 @@ class Streams(Protocol):
     def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to a port of the execution without its bridge. OSError is the execution's answer."""
 
+    def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
+        """Connect as a program of the execution would, with its names and its firewall. OSError is the answer."""
+
 
 class Networking(Protocol):
     """Keeps the networks, names and ports that the executions of a deployment share."""

@@ -72,6 +72,10 @@ class Defaults(Executor):
         """Raise ExecutorError, because the executions have no ports."""
         raise ExecutorError(Cause.START_FAILED, f"not asked: the executor {self.name} has no network")
 
+    def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
+        """Raise the same."""
+        return self.tunnel(execution_id, host, port, timeout_s)
+
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""
         return []

@@ -16,14 +16,16 @@ from contextlib import suppress
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
-from deployments.storage.image.rules import OWN
+from deployments.storage.image.rules import FETCH, OWN
 from workers.images.base_files import Layer, busybox_layer, machine_layer
 from workers.images.exchange import event_in
+from workers.storage.fetch.image import with_fetch
 
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The same with Python in any case, for the site's own work on files. No ensemble can name it.
 WITH_PYTHON = "dms.local/files:1"
+NAMEABLE = (REFERENCE, FETCH)
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
@@ -96,9 +98,9 @@ def demand_same_machine(client: APIClient, reference: str) -> None:
 
 
 def _layer(reference: str) -> Layer:
-    layer = (None if reference == WITH_PYTHON else busybox_layer()) or machine_layer()
+    layer = (busybox_layer() if reference == REFERENCE else None) or machine_layer()
     if layer is None:
         raise DockerException(
             f"{reference} cannot be built: this machine has neither busybox nor a shell; install busybox-static"
         )
-    return layer
+    return with_fetch(layer) if reference == FETCH else layer

@@ -29,8 +29,10 @@ def obtain(
 ) -> None:
     """Make sure that the engine has `image`. ExecutorError names the cause, which is `stopped` after a cancellation."""
     if image.startswith(base_image.REPOSITORY):
-        if image != base_image.REFERENCE:
-            detail = f"image {image} does not exist; the only reserved image is {base_image.REFERENCE}"
+        if image not in base_image.NAMEABLE:
+            detail = (
+                f"image {image} does not exist; the reserved images are {' and '.join(base_image.NAMEABLE)}"
+            )
             raise ExecutorError(Cause.IMAGE_MISSING, detail)
         progress("building the image")
         with locked(lock_path), engine.errors(f"building the node's own image {image}", Cause.START_FAILED):

@@ -16,7 +16,7 @@ from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
 from deployments.rules.confinement import violations
 from deployments.services.timeline import node_notice
-from deployments.spec.ensemble.model import AllocationSpec
+from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.storage.image.kept import image_ran, image_to_run
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
@@ -152,9 +152,10 @@ def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
     if allocation.executor not in WITH_NETWORK:
         return Egress()
     egress = egress_of(joined or allocation.deployment, allocation.node)
-    if egress.reach is not Reach.NOTHING and ensemble_in(allocation.version_id).sealed:
+    asked = ensemble_in(allocation.version_id).egress
+    if asked and (not egress.guarded or (asked == NO_EGRESS and egress.reach is not Reach.NOTHING)):
         why = "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
-        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: none`, but {why}")
+        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: {asked}`, but {why}")
     return egress
 
 

@@ -85,10 +85,11 @@ class VolumeFiles:
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """One connection to a port of an allocation."""
+    """One connection to a port of an allocation, or from it to a port of `host`."""
 
     allocation: str
     port: int
+    host: str = ""
 
 
 @dataclass(frozen=True, slots=True)

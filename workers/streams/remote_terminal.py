@@ -21,7 +21,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.outside import Command, Unopened
 from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site
-from deployments.rules.browsing import BROWSE_SINCE, COPYING
+from deployments.rules.browsing import BROWSE_SINCE, COPYING, FOR_SSH, SSH_SINCE, SYNC_SINCE, SYNCING
 from deployments.storage.volume.remote.messages import FILES
 from deployments.storage.volume.remote.selectors import only_listed
 from node.models import Peer, Volume
@@ -100,16 +100,25 @@ def _ask_allocation(allocation: Allocation, command: Command) -> Routed:
     } | ({"Attach": True} if command.attach else {})
     if command.files:
         asked["Files"] = command.files
-        peer = Peer.objects.filter(did=allocation.node.site).first()
-        if peer is not None and not peer.reaches(BROWSE_SINCE):
-            text = f"{peer} runs release {peer.version or 'unknown'}, which cannot show files: {BROWSE_SINCE} can"
-            raise Unopened("older_release", text)
+        demand_release(
+            allocation.node.site, SSH_SINCE if command.files in FOR_SSH else BROWSE_SINCE, "work on files"
+        )
     return route_to_allocation(allocation, "exec", asked)
+
+
+def demand_release(site: str, since: str, what: str) -> None:
+    """Raise Unopened if a site runs a release before `since`."""
+    peer = Peer.objects.filter(did=site).first()
+    if peer is not None and not peer.reaches(since):
+        text = f"{peer} runs release {peer.version or 'unknown'}, and this {what} needs {since}"
+        raise Unopened("older_release", text)
 
 
 def _ask_volume(volume: Volume, command: Command) -> Routed:
     if why := only_listed(volume.node):
         raise Unopened("older_release", why)
+    if command.files in SYNCING:
+        demand_release(volume.node.site, SYNC_SINCE, "work on files")
     asked = {
         "Peer": volume.node.peer_id,
         "Name": volume.stored_as,
@@ -191,8 +200,8 @@ class RemoteTerminal:
             self._taken.notify_all()
 
     def write(self, data: bytes) -> None:
-        """Send input, no faster than the other side accepts it."""
-        for start in range(0, len(data), self._window):
+        """Send input, no faster than the other side accepts it. An empty one says that the session is in use."""
+        for start in range(0, len(data) or 1, self._window):
             part = data[start : start + self._window]
             with self._taken:
                 while not self._over and self._on_the_way + len(part) > self._window:

@@ -172,7 +172,9 @@ def _port_loop() -> asyncio.AbstractEventLoop:
 async def _carry_port(carrier: AsyncChannel, question: questions.Port) -> None:
     service, client = Unconnected(), Unconnected()
     try:
-        transport, _ = await AllocationConnections().open(question.allocation, question.port, lambda: service)
+        transport, _ = await AllocationConnections().open(
+            question.allocation, question.port, lambda: service, question.host
+        )
     except Unopened as fault:
         await carrier.send(json.dumps({"error": fault.problem()}))
         await carrier.close()

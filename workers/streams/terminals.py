@@ -14,7 +14,7 @@ from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
-from deployments.rules.browsing import COPYING
+from deployments.rules.browsing import COPYING, SYNCING
 from deployments.storage.files.services import results_left
 from node.models import Volume
 from node.selectors import local_node
@@ -49,7 +49,7 @@ class AllocationTerminals:
             if elsewhere(allocation.node):
                 return open_remote(allocation, command)
             executor, execution_id = execution_here(allocation)
-            if command.files == "unpack":
+            if command.files in ("unpack", "sftp"):
                 command = replace(command, room=room_in(allocation))
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
@@ -74,7 +74,9 @@ class AllocationTerminals:
         if command.files == "unpack":
             command = replace(command, room=room_of(volume, folder))
         try:
-            return end_in(volume, command) if command.files in COPYING else in_folder(folder, command)
+            return (
+                end_in(volume, command) if command.files in COPYING | SYNCING else in_folder(folder, command)
+            )
         except ExecutorError as error:
             raise Unopened("exec_failed", error.detail) from error
 

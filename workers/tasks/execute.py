@@ -24,6 +24,7 @@ from workers.runner.disks import enforce_disk, relieve_disk
 from workers.runner.sync import local_runner, runner_of
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane
+from workers.storage.dataset.copies import copies_clean
 from workers.storage.files.cleaning import clean_if_due
 from workers.storage.volume.services import SIZES
 from workers.streams.terminals import clear_up
@@ -120,6 +121,7 @@ def disks() -> None:
         SIZES.turn(node)
     with reconciliation.guarded("deleting unused files on", node.name):
         clean_if_due()
+        copies_clean(node)
     running = list(with_all(Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)))
     charges = charges_on(node) if running else {}
     used: dict[Allocation, int] = {}

@@ -10,6 +10,8 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.freed_resources import freed_elsewhere, resources_freed
 from deployments.lifecycle.array.feeding import array_feed
+from deployments.lifecycle.chain.releasing import waiter_follow
+from deployments.lifecycle.chain.selectors import waiters_due
 from deployments.lifecycle.hook.applying import hook_apply, hooks_due
 from deployments.lifecycle.hook.calls import APPLY
 from deployments.lifecycle.schedule.clock import schedule_advance, schedules_sweep
@@ -23,7 +25,10 @@ from workers.remote.results import awaited
 from workers.runner.sync import local_runner
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, STEPS, Lane, holder_in, send_once
+from workers.storage.files.gathering import gather
 
+FOLLOW = "workers.tasks.orchestrate.follow"
+CHAINS = Lane("chains", NUMBERS.transfers_at_once)
 HOOKS = Lane("hooks", NUMBERS.git_fetches_at_once)
 
 
@@ -59,12 +64,22 @@ def feed(array_id: str) -> None:
     array_feed(array_id, awaited, timezone.now())
 
 
+@shared_task(name=FOLLOW)
+@CHAINS()
+@alone
+def follow(key: str) -> None:
+    """Release a deployment or an array if what it waits for has ended. Large results take a while."""
+    waiter_follow(key, awaited, gather)
+
+
 @shared_task
 @alone
 def arrays() -> None:
-    """Feed every running array: a pause may be over, a machine lost, or a wake-up missing."""
+    """Feed every running array: a pause may be over, a machine lost, or a wake-up missing. Look at chains, too."""
     for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
         send_once(FEED, key, queue="orchestrator")
+    for key in waiters_due():
+        send_once(FOLLOW, key, queue=NETWORK)
 
 
 @shared_task

@@ -1,4 +1,4 @@
-"""Tasks that copy and save volumes, on the queue `network`. Last passes have their own lane: services wait for them."""
+"""Tasks that copy, publish and save volumes. Last passes have their own lane: services wait for them."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.storage.backup.services import SAVE
+from deployments.storage.dataset.services import TEND
 from deployments.storage.transfer.progress import transfers_due
 from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK
@@ -17,6 +18,7 @@ from workers.runtime.pool import Lane, holder_in, send_once
 from workers.storage.backup.volumes.mirror import mirrors_trim
 from workers.storage.backup.volumes.restoring import fetched_forget
 from workers.storage.backup.volumes.saving import asked_save
+from workers.storage.dataset.originals import owners_due, tend
 from workers.storage.transfer.services import known_forget, transfer_work
 
 COPIES = Lane("copies", NUMBERS.transfers_at_once)
@@ -24,6 +26,7 @@ LAST_PASSES = Lane("last passes", NUMBERS.transfers_at_once)
 SAVES = Lane("backups of volumes", 2)
 _work = alone(transfer_work)
 _save = alone(asked_save)
+_tend = alone(tend)
 
 
 @shared_task(name=COPY)
@@ -43,11 +46,20 @@ def finish(transfer_id: int) -> None:
 @shared_task
 @alone
 def sweep() -> None:
-    """Send the task of each transfer that is due."""
+    """Send the task of each transfer that is due, and of the datasets that need work."""
     for transfer in transfers_due(timezone.now()):
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
         send_once(task, transfer.pk, queue=NETWORK)
+    for owner_id in owners_due():
+        send_once(TEND, owner_id, queue=NETWORK)
     known_forget()
+
+
+@shared_task(name=TEND)
+@COPIES(lambda owner_id: (owner_id,))
+def datasets(owner_id: int) -> None:
+    """Publish the new versions of one owner's datasets, and delete those that are withdrawn."""
+    _tend(owner_id)
 
 
 @shared_task(name=SAVE)

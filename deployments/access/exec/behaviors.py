@@ -1,4 +1,4 @@
-"""The behavior that runs a command inside an allocation. Its response contains the ticket for a WebSocket."""
+"""Behaviors that run a command inside an allocation, or connect from there. They return tickets for WebSockets."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from capabilities.rules.refusal import Refusal
 from deployments import outside
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.exec.services import EXEC, exec_ask
+from deployments.access.open.behaviors import OpenResponse, PortNamed, open_ticket
+from deployments.access.open.rules import HOST_PATTERN
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
@@ -52,6 +54,37 @@ class ExecResponse(Message):
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
     allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
+    _demand_login(call)
+    return exec_ticket(call, allocation, request.run(), "/ws/exec/")
+
+
+class ConnectRequest(PortNamed):
+    """A running container, and where it is to connect."""
+
+    host: str = Field(
+        alias="Host",
+        min_length=1,
+        pattern=HOST_PATTERN,
+        description="As the container names it, such as localhost.",
+    )
+
+
+@behavior(
+    f"{EXEC}/connect",
+    request=ConnectRequest,
+    response=OpenResponse,
+    changes=True,
+    audit="connect to port {Port} of {Host} from [{AllocationName:service} of ]{EnsembleID:deployment}",
+    share=Level.USE,
+)
+def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
+    """Connect to a TCP port from inside a container's network, as `ssh -L` does. The response is that of `open`."""
+    allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
+    _demand_login(call)
+    return open_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
+
+
+def _demand_login(call: Call) -> None:
     if call.source == "peer":
         raise Refusal(
             "exec_needs_login",
@@ -59,7 +92,6 @@ def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
             status=409,
             hint=f"{DMS} exec --url URL --token TOKEN",
         )
-    return exec_ticket(call, allocation, request.run(), "/ws/exec/")
 
 
 def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str) -> ExecResponse:

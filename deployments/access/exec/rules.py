@@ -8,6 +8,17 @@ from collections.abc import Sequence
 SHELL_WORD = "(shell)"
 TIMELINE_CHARS = 160
 AUDIT_CHARS = 4_000
+# The end of the names under which OpenSSH reaches deployments.
+SSH_SUFFIX = ".dms"
+# Begins a session as an SSH server does: in the home folder, with the best shell. The next word is the agent's socket.
+LOGIN = (
+    "/bin/sh",
+    "-c",
+    (
+        'cd 2>/dev/null || cd /; [ -z "$0" ] || export SSH_AUTH_SOCK="$0"; '
+        'export SHELL="$(command -v bash || echo /bin/sh)"; exec "$SHELL" "$@"'
+    ),
+)
 
 
 def printable(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
@@ -15,6 +26,12 @@ def printable(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
     if not command:
         return SHELL_WORD
     text = shlex.join(command)
+    if tuple(command[: len(LOGIN)]) == LOGIN:
+        match command[len(LOGIN) + 1 :]:
+            case []:
+                text = f"{SHELL_WORD} over ssh"
+            case ["-c", line]:
+                text = f"over ssh: {line}"
     text = "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
 

@@ -177,6 +177,11 @@ def exec_end(
         )
         if not changed:
             return False
+        if session.files in CHANGING:
+            # Its size counts for the quota. One that is being written is measured often anyway.
+            Volume.objects.filter(pk=session.volume_id or 0, node__site="", charges={}).update(
+                measured_at=None
+            )
         duration_s = (now - (session.opened_at or session.created_at)).total_seconds()
         # Leaving is an ordinary end of a terminal, but it cuts a transfer or a piped command short.
         ordinary = exit_code is not None or (reason == "closed" and session.tty)

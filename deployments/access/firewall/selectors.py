@@ -17,6 +17,7 @@ from deployments.lifecycle.version.selectors import readable
 from deployments.models import Allocation, Deployment, Router
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.spec.ensemble.model import NO_EGRESS, PUBLIC_EGRESS
 from node.firewall.addresses import is_local, resolved, routers
 from node.firewall.rules.egress import Egress, Opening, Reach
 from node.firewall.rules.policy import Rule, egress_for
@@ -72,8 +73,11 @@ class _Reaches:
         rows = list(starmap(_Instance, active.values_list("node", "version", "ports", ENVIRONMENT)))
         # Instances of several versions share the network during an update, and the stricter one counts.
         versions = {row.version_id for row in rows if row.node_id == self._node.pk}
-        if any(one and one.sealed for one in map(readable, versions or [deployment.version_id])):
+        asked = {one.egress for one in map(readable, versions or [deployment.version_id]) if one}
+        if NO_EGRESS in asked:
             given = Egress(Reach.NOTHING)
+        elif PUBLIC_EGRESS in asked:
+            given = egress_for(subject_of(deployment.owner), self._rules, guarded=True)
         else:
             given = egress_for(subject_of(deployment.owner), self._rules)
             given = Egress() if standing_of(self._node).waived_by_owner else given

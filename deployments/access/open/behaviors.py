@@ -89,12 +89,14 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     return answer
 
 
-def open_ticket(call: Call, allocation: Allocation, port: int, door: str, service: str = "") -> OpenResponse:
+def open_ticket(
+    call: Call, allocation: Allocation, port: int, door: str, service: str = "", host: str = ""
+) -> OpenResponse:
     """Issue a ticket for a port of an allocation that runs or is being replaced. `door` is the socket's path."""
     runs = allocation.status == Allocation.Status.RUNNING
     if not (runs or (service and route_of(allocation.deployment_id, service).changing)):
         raise not_running(allocation)
-    ticket = Ticket(call.invoker.pk, allocation.pk, port, call.source == "peer", service).text()
+    ticket = Ticket(call.invoker.pk, allocation.pk, port, call.source == "peer", service, host).text()
     return OpenResponse(
         ticket=ticket,
         path=f"{door}{ticket}/" if call.source != "peer" else door,

@@ -15,6 +15,7 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.services import EXEC
 from deployments.access.sharing.checks import allocation_refused
 from deployments.models import Allocation
 from deployments.rules.paths import path_at
@@ -31,7 +32,8 @@ class Ticket:
     """The right to connect to a port. `site`: the holder is another site, which needs no login.
 
     A person's ticket outlasts its instance. It leads to the allocation of the same name while that is ready, and else
-    to another copy of `service`, if it names one. Another site asks again.
+    to another copy of `service`, if it names one. Another site asks again. With `host`, the connection is made
+    from inside the container, which takes the right to run commands there.
     """
 
     identity: int
@@ -39,6 +41,7 @@ class Ticket:
     port: int
     site: bool
     service: str = ""
+    host: str = ""
 
     def text(self) -> str:
         """Return the signed ticket."""
@@ -65,7 +68,8 @@ def open_refused(identity: Identity, ticket: Ticket) -> Refusal | None:
     allocation = Allocation.objects.defer("spec").filter(pk=ticket.allocation).first()
     if allocation is None or identity.pk != ticket.identity:
         return Refusal("not_found", "the allocation no longer exists", status=404)
-    path = path_at(allocation.deployment_id, "open") if ticket.site else OPEN
+    verb, of_people = ("exec", EXEC) if ticket.host else ("open", OPEN)
+    path = path_at(allocation.deployment_id, verb) if ticket.site else of_people
     return allocation_refused(identity, allocation.pk, path)
 
 

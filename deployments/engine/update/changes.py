@@ -181,6 +181,9 @@ def refuse_move(deployment: Deployment) -> None:
 def refuse_change(deployment: Deployment) -> None:
     """Raise Refusal if a deployment cannot get another version here and now."""
     refuse_job(deployment, "change")
+    if deployment.awaits:
+        text = f"{deployment.name} waits for other work, or has ended while it did"
+        raise Refusal("deployment_waits", text, status=409, hint=f"{DMS} deploy --replace submits it anew")
     if deployment.status not in states.TERMINAL and deployment.stopping:
         raise Refusal(
             "deployment_stopping",

@@ -121,7 +121,7 @@ def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResp
 
     The answer is a ticket for WebSockets of this site, which carry the bytes.
     """
-    return open_ticket(call, _instance(call, request), request.port, "/ws/site/port/")
+    return open_ticket(call, _instance(call, request), request.port, "/ws/site/port/", host=request.host)
 
 
 def _instance(

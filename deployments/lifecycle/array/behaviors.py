@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments import gate
 from deployments.access.sharing.teams import own_team
-from deployments.given import read_given
+from deployments.given import Given, read_given, with_runtime
 from deployments.lifecycle.array import messages
 from deployments.lifecycle.array.feeding import NEW, demand_price
+from deployments.lifecycle.array.rules.grid import Grid
 from deployments.lifecycle.array.rules.tasks import Tasks
 from deployments.lifecycle.array.selectors import array_get, arrays_visible_to
 from deployments.lifecycle.array.services import (
@@ -26,7 +28,7 @@ from deployments.lifecycle.array.services import (
 from deployments.models import Allocation, Array, ArrayTask
 from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import public_id
 
@@ -46,7 +48,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
     A task finds its index in DMS_ARRAY_INDEX, and its line in DMS_ARRAY_LINE. The tasks take turns in the queue.
     """
     _demand_deployer(call)
-    tasks = Tasks.parse(request.indices, request.lines)
+    tasks = Tasks.parse(request.indices, request.lines, request.grid)
     given = read_given(request.ensemble)
     machines = Machines.meant(request.machines, call.source)
     team = own_team(call.invoker, request.team, NEW) if request.team else None
@@ -64,6 +66,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
         team=team,
         machines=machines,
         agreed=request.agreed,
+        after=request.after,
     )
     array = array_submit(
         owner=call.invoker, node=call.node, given=given, tasks=tasks, options=options, now=call.now
@@ -104,10 +107,37 @@ def array_retried(call: Call, request: messages.RetryRequest) -> messages.RetryR
     array = array_get(call.invoker, request.id, to=call.path)
     # Only the owner can agree to a price above the owner's limit.
     agreed = request.agreed and array.owner_id == call.invoker.pk
-    if (array.failed or array.cancelled) and not (agreed or array.agreed):
-        demand_price(array, read_given(array.ensemble))
-    array, again = array_retry(array, agreed=agreed)
+    resized = _resized(array, request)
+    if resized and array.owner_id != call.invoker.pk:
+        text = f"only {array.owner} may change the size or the time of {array.name}"
+        raise Refusal(
+            "not_authorized", text, status=403, hint="its tasks count against their quota and budget"
+        )
+    if (array.failed or array.cancelled) and not (agreed or (array.agreed and not resized)):
+        demand_price(array, resized or read_given(array.ensemble))
+    array, again = array_retry(array, agreed=agreed, resized=resized.parsed.required() if resized else None)
     return messages.RetryResponse(array=_view(array), again=again)
+
+
+def _resized(array: Array, request: messages.RetryRequest) -> Given | None:
+    """Return the array's ensemble with the size and the time of the request; None if that names neither."""
+    sizes = {
+        "cpu": ("cores", request.cores),
+        "ram": ("size", request.ram_bytes),
+        "disk": ("size", request.disk_bytes),
+    }
+    if request.gpus is None and not (request.max_runtime_s or any(value for _, value in sizes.values())):
+        return None
+    ensemble = ensemble_of(array.ensemble)
+    if request.max_runtime_s:
+        ensemble = with_runtime(replace(ensemble, max_runtime_ns=0), request.max_runtime_s)
+    document = ensemble_document(ensemble)
+    for resources in (body["resources"] for body in document["V1"]["allocations"].values()):
+        for kind, (member, value) in sizes.items():
+            resources[kind] = resources.get(kind, {}) | ({member: value} if value else {})
+        if request.gpus is not None:
+            resources["gpus"] = (resources["gpus"][:1] or [{}]) * request.gpus
+    return read_given(document)
 
 
 @behavior(
@@ -151,7 +181,7 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
     return messages.ArrayInfoResponse(
         array=_view(array),
         results={spec.name: list(spec.results) for spec in specs},
-        tasks=_tasks(list(rows[: request.limit])),
+        tasks=_tasks(list(rows[: request.limit]), Grid(array.grid)),
     )
 
 
@@ -175,7 +205,7 @@ def _view(array: Array) -> messages.ArrayView:
     )
 
 
-def _tasks(tasks: Sequence[ArrayTask]) -> list[messages.TaskView]:
+def _tasks(tasks: Sequence[ArrayTask], grid: Grid) -> list[messages.TaskView]:
     placed = defaultdict[str | None, dict[str, str]](dict)
     rows = Allocation.objects.filter(deployment__in=[task.deployment_id for task in tasks], current=True)
     for deployment, key, machine in rows.order_by("pk").values_list("deployment", "pk", "node__name"):
@@ -184,6 +214,7 @@ def _tasks(tasks: Sequence[ArrayTask]) -> list[messages.TaskView]:
         messages.TaskView(
             index=task.index,
             line=task.line,
+            values=grid.values(task.index),
             state=TaskState(task.state),
             tries=task.tries,
             exit_code=task.exit_code,

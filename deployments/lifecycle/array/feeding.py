@@ -20,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.access.sharing.teams import demand_rights
 from deployments.given import Given, read_given
+from deployments.lifecycle.array.rules.grid import Grid
 from deployments.lifecycle.array.rules.tasks import task_ensemble, task_name
 from deployments.lifecycle.array.rules.tries import room
 from deployments.lifecycle.array.rules.words import progress
@@ -48,6 +49,8 @@ def array_feed(key: str, awaited: Awaited, now: datetime) -> None:
         if array.reason == STORING:
             if now - (array.held_at or now) > timedelta(seconds=NUMBERS.deployment_deadline_s):
                 array.delete()  # the process that stored it has died, and nobody was told of the array
+            return
+        if array.awaits and array.waiting:
             return
         free = _settled(array, awaited, now)
     if not free:
@@ -173,7 +176,10 @@ def _has_room(array: Array) -> bool:
 
 
 def _deployment(array: Array, task: ArrayTask, given: Given) -> Deployment:
-    ensemble = task_ensemble(given.parsed.required(), index=task.index, line=task.line, count=array.total)
+    values = Grid(array.grid).values(task.index)
+    ensemble = task_ensemble(
+        given.parsed.required(), index=task.index, line=task.line, count=array.total, values=values
+    )
     text = json.dumps(ensemble_document(ensemble), ensure_ascii=False, indent=2)
     return deployment_submit(
         owner=array.owner,

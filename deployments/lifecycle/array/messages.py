@@ -8,11 +8,13 @@ from typing import Any
 from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.messages import AGREED_SAYS, MACHINES_SAYS
+from deployments.lifecycle.chain.rules import AFTER_MAX
+from deployments.messages import AFTER_SAYS, AGREED_SAYS, MACHINES_SAYS, After
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.rules import RUNTIME_MAX_S
 from deployments.rules.states import ArrayState, TaskState
 from node.actors.rules.message import Message
+from node.machine.rules.quantities import BARE_BYTES_FROM
 
 RETRIES_MAX = 100
 PAGE_MAX = 1_000
@@ -32,6 +34,14 @@ class NewArrayRequest(Message):
     )
     lines: list[str] | None = Field(
         None, alias="Lines", description="A task for each line that is not blank."
+    )
+    grid: list[str] = Field(
+        default_factory=list,
+        alias="Grid",
+        description="Such as `RATE=0.1,0.01`: a task for each combination, which has its values as variables.",
+    )
+    after: list[After] = Field(
+        default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_SAYS
     )
     name: str = Field("", alias="Name", max_length=60, description="Default: metadata.name of the ensemble.")
     retries: int = Field(0, alias="Retries", ge=0, le=RETRIES_MAX, description="For each failed task.")
@@ -82,6 +92,7 @@ class TaskView(Message):
 
     index: int = Field(alias="Index")
     line: str = Field(alias="Line")
+    values: dict[str, str] = Field(alias="Values", description="Its combination, if the array has a grid.")
     state: TaskState = Field(alias="State")
     tries: int = Field(alias="Tries")
     exit_code: int | None = Field(None, alias="ExitCode")
@@ -100,9 +111,14 @@ class ArrayRequest(Message):
 
 
 class RetryRequest(ArrayRequest):
-    """An array whose failed and cancelled tasks are to run again."""
+    """An array whose failed and cancelled tasks are to run again, perhaps with another size for each allocation."""
 
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
+    cores: float | None = Field(None, alias="Cores", gt=0, allow_inf_nan=False)
+    ram_bytes: int | None = Field(None, alias="RAMBytes", ge=BARE_BYTES_FROM)
+    disk_bytes: int | None = Field(None, alias="DiskBytes", ge=BARE_BYTES_FROM)
+    gpus: int | None = Field(None, alias="GPUs", ge=0, le=64)
+    max_runtime_s: float | None = Field(None, alias="MaxRuntimeSeconds", gt=0, le=RUNTIME_MAX_S)
 
 
 class ArrayResponse(Message):

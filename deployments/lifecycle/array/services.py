@@ -18,11 +18,13 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.given import Given, completed, with_runtime
 from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
+from deployments.lifecycle.chain.selectors import open_waits, waiting_reason
+from deployments.lifecycle.chain.waits import waits_for
+from deployments.messages import After
 from deployments.models import Array, ArrayTask, Deployment
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.consent.rules import Machines
-from deployments.placement.quota.rules import Amounts, broken
-from deployments.placement.quota.services import limits_of
+from deployments.placement.quota.services import demand_within
 from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.rules.names import name_checked, name_of
@@ -30,6 +32,8 @@ from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import series_wake
 from deployments.services.stop import stop_ask
 from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import with_datasets
 from deployments.submit import deadline_seconds, refuse_unready
 from node.models import Node
 from node.pages.live import changed
@@ -54,6 +58,7 @@ class Options:
     team: Team | None = None
     machines: Machines = Machines.ANY
     agreed: bool = False
+    after: Sequence[After] = ()
 
 
 def array_submit(
@@ -61,15 +66,13 @@ def array_submit(
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
     demand_room()
-    ensemble = with_runtime(given.parsed.required(), options.max_runtime_s)
+    ensemble = with_datasets(owner, with_runtime(given.parsed.required(), options.max_runtime_s))
     demand_tasks(ensemble)
     refuse_unready(owner, node, completed(owner, ensemble)[0])
     deadline_seconds(options.deadline_s)
-    # Tasks wait for quota that other work holds. So only a task that exceeds all of it is refused.
-    needed = Amounts.of(demand_of(ensemble))
-    if reasons := broken(limits_of(owner)[0], Amounts(), needed, ensemble.max_runtime_s or None):
-        detail = "; ".join(reason.message for reason in reasons)
-        raise Refusal("quota_exceeded", detail, status=409, hint=reasons[0].hint, reasons=reasons)
+    demand_within(owner, demand_of(ensemble), ensemble.max_runtime_s)
+    name = name_checked(name_of(ensemble, options.name))
+    waits = waits_for(owner, name, ensemble, options.after)
     with transaction.atomic():
         _demand_place(owner, len(tasks.lines))
         array = Array.objects.create(
@@ -77,7 +80,7 @@ def array_submit(
             owner=owner,
             team=options.team,
             orchestrator=node,
-            name=name_checked(name_of(ensemble, options.name)),
+            name=name,
             at_once=tasks.at_once,
             retries=options.retries,
             retry_pause_s=options.retry_pause_s,
@@ -88,8 +91,11 @@ def array_submit(
             created_at=now,
             reason=STORING,
             held_at=now,
+            awaits=True if waits else None,
+            grid=list(tasks.grid.axes),
             ensemble=ensemble_document(ensemble),
         )
+        array.waits.add(*waits, bulk=False)
     waiting = list(tasks.lines.items())
     # Each portion has its own transaction, so that other writers have their turns in between.
     for start in range(0, len(waiting), TASKS_AT_ONCE):
@@ -102,7 +108,9 @@ def array_submit(
 @transaction.atomic
 def _tasks_store(array: Array, tasks: Sequence[tuple[int, str]], *, last: bool) -> None:
     """Store a portion of a new array's tasks. The array starts with the last one."""
-    array.reason, array.held_at = ("", None) if last else (STORING, timezone.now())
+    array.reason, array.held_at = (
+        (waiting_reason(array.waits.all()), None) if last else (STORING, timezone.now())
+    )
     if not Array.objects.filter(pk=array.pk).update(reason=array.reason, held_at=array.held_at):
         raise Refusal(
             "busy", "the site was too slow to store the tasks", status=503, hint="submit them again"
@@ -155,12 +163,15 @@ def array_cancel(array: Array, *, by: Identity) -> Array:
     array.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
     for row in Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED):
         stop_ask(row, f"its array was cancelled by {by}", actor=by.did)
-    return _changed(array)
+    return array_changed(array)
 
 
 @transaction.atomic
-def array_retry(array: Array, *, agreed: bool) -> tuple[Array, int]:
-    """Let the failed and cancelled tasks wait again, with all their retries. Return the array and their number."""
+def array_retry(array: Array, *, agreed: bool, resized: Ensemble | None = None) -> tuple[Array, int]:
+    """Let the failed and cancelled tasks wait again, with all their retries. Return the array and their number.
+
+    All tasks that start from now on run the ensemble `resized`, if there is one.
+    """
     array = _locked(array)
     if array.stopping and not array.ended:
         detail = f"{array.name} is being cancelled"
@@ -172,13 +183,17 @@ def array_retry(array: Array, *, agreed: bool) -> tuple[Array, int]:
     if array.ended:
         _demand_place(array.owner, 0)
         array.started_at = None
-    array.state, array.stopping, array.reason = ArrayState.RUNNING, False, ""
+    array.state, array.stopping, array.reason = ArrayState.RUNNING, False, waiting_reason(array.waits.all())
     array.next_at = array.held_at = array.ended_at = None
+    if resized is not None:
+        demand_within(array.owner, demand_of(resized), resized.max_runtime_s)
+        array.ensemble, array.agreed = ensemble_document(resized), False
     array.agreed |= agreed
-    return _changed(array), again
+    return array_changed(array), again
 
 
-def _changed(array: Array) -> Array:
+def array_changed(array: Array) -> Array:
+    """Store a locked array whose tasks have changed, and wake it."""
     recount(array)
     array.save()
     announce(array)
@@ -193,6 +208,10 @@ def array_delete(array: Array, *, actor: str) -> None:
         if not array.ended:
             detail = f"{array.name} still runs: only an array that has ended can be deleted"
             raise Refusal("array_not_ended", detail, status=409, hint="cancel it first")
+        own = Q(deployment__owner=array.owner) | Q(array__owner=array.owner)
+        if open_waits().filter(own, after=array.pk, met=False).exists():
+            detail = f"other work waits for {array.name}, and has not seen its end yet"
+            raise Refusal("array_not_ended", detail, status=409, hint="try again in a moment")
         announce(array)
         series = array.series
         array.delete()

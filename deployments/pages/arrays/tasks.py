@@ -12,6 +12,7 @@ from django.core.paginator import Page
 from django.db.models import Q
 
 from capabilities.paging import KeyPaginator
+from deployments.lifecycle.array.rules.grid import Grid
 from deployments.models import Allocation, ArrayTask
 from deployments.pages.arrays.lines import ArrayLine
 from deployments.rules.states import TaskState
@@ -39,6 +40,8 @@ class TaskRow:
 
     task: ArrayTask
     places: list[TaskAllocation]
+    # Those of its grid, by name.
+    combination: Mapping[str, str]
 
     @property
     def machines(self) -> list[tuple[str, str]]:
@@ -88,7 +91,9 @@ def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
         pages.count = line.counts.get(state, 0) if state else line.array.total
     page = pages.get_page(asked.get("page", "1"))
     places = _places([task.deployment_id for task in page if task.deployment_id])
-    return TaskPage([TaskRow(task, places[task.deployment_id]) for task in page], page, state, search)
+    grid = Grid(line.array.grid)
+    shown = [TaskRow(task, places[task.deployment_id], grid.values(task.index)) for task in page]
+    return TaskPage(shown, page, state, search)
 
 
 def _places(deployments: list[str]) -> defaultdict[str | None, list[TaskAllocation]]:

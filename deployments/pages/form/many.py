@@ -25,6 +25,7 @@ class Many:
     indices: str = ""
     lines: str = ""
     retries: str = ""
+    grid: tuple[str, ...] = ()
 
     @classmethod
     def posted(cls, form: Mapping[str, object]) -> Self:
@@ -32,10 +33,11 @@ class Many:
         indices, lines, retries = (
             str(form.get(f"array-{name}", "")) for name in ("indices", "lines", "retries")
         )
-        return cls(indices.strip(), lines.replace("\r\n", "\n") if lines.strip() else "", retries.strip())
+        text = lines.replace("\r\n", "\n") if lines.strip() else ""
+        return cls(indices.strip(), text, retries.strip(), lines_in(form, "array-grid"))
 
     def __bool__(self) -> bool:
-        return bool(self.indices or self.lines)
+        return bool(self.indices or self.lines or self.grid)
 
     @cached_property
     def _lines(self) -> list[str] | None:
@@ -51,7 +53,7 @@ class Many:
 
     def told(self, ensemble: Ensemble | None) -> str:
         """Say what would run. Raise Refusal for wrong fields, and for an ensemble that never ends."""
-        tasks, retries = Tasks.parse(self.indices, self._lines), self._retries
+        tasks, retries = Tasks.parse(self.indices, self._lines, self.grid), self._retries
         if ensemble is not None:
             demand_tasks(ensemble)
         at_once = f", {tasks.at_once} at once" if tasks.at_once else ""
@@ -61,7 +63,7 @@ class Many:
     @property
     def members(self) -> dict[str, object]:
         """The same as members of a request. Raise Refusal."""
-        return {"Indices": self.indices, "Lines": self._lines, "Retries": self._retries}
+        return {"Indices": self.indices, "Lines": self._lines, "Retries": self._retries, "Grid": self.grid}
 
     @property
     def words(self) -> list[str]:
@@ -71,4 +73,10 @@ class Many:
             "--array-file": self.lines and LINES_FILE,
             "--retries": self.retries,
         }
-        return [word for name, value in values.items() if value and self for word in (name, value)]
+        given = [*values.items(), *(("--grid", axis) for axis in self.grid)]
+        return [word for name, value in given if value and self for word in (name, value)]
+
+
+def lines_in(form: Mapping[str, object], field: str) -> tuple[str, ...]:
+    """Return the lines of a field that are not blank."""
+    return tuple(filter(None, map(str.strip, str(form.get(field, "")).split("\n"))))

@@ -44,6 +44,7 @@ ICONS: Final = {
     FIRST: "box",
     "jupyterlab": "notebook",
     "vs-code": "code",
+    "workspace": "terminal-2",
     "pytorch": "flame",
     "torchrun": "flame",
     "ollama": "message",

@@ -51,6 +51,8 @@ class Options:
     name: str = ""
     team: str = ""
     many: Many = Many()
+    after: tuple[str, ...] = ()
+    any_end: bool = False
     queue: bool = False
     replace: bool = False
     own_machines: bool = False
@@ -77,6 +79,9 @@ class Options:
                 "--if-missed": self.if_missed,
             }
         given = [word for name, value in values.items() if value for word in (name, value)]
+        given += (
+            word for name in self.after for word in ("--after-end" if self.any_end else "--after", name)
+        )
         return [*given, *self.many.words, *(name for name, wanted in flags.items() if wanted)]
 
 

@@ -14,12 +14,13 @@ from django.views.decorators.http import require_POST
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.chain.rules import after_members
 from deployments.lifecycle.schedule.rules import same_times
 from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
 from deployments.pages.editor import problems_of, translated
 from deployments.pages.examples import examples
 from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
-from deployments.pages.form.many import ARRAY_NEW, Many
+from deployments.pages.form.many import ARRAY_NEW, Many, lines_in
 from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
 from deployments.pages.form.repository import text_of_repository
 from deployments.pages.form.summary import Options
@@ -214,6 +215,8 @@ def _options(request: HttpRequest) -> Options:
         name="" if form.get("mode") == FORM else form.get("running", ""),
         team=form.get("team", ""),
         many=Many.posted(form),
+        after=lines_in(form, "after"),
+        any_end=bool(form.get("any_end")),
         queue=bool(form.get("queue")),
         replace=bool(form.get("replace")),
         own_machines=form.get("machines") == Machines.OWN,
@@ -232,6 +235,7 @@ def _payload(request: HttpRequest, draft: Draft) -> dict[str, object]:
         "Queue": options.queue,
         "Replace": options.replace,
         "Team": options.team,
+        "After": after_members(options.after, any_end=options.any_end),
         "Agreed": bool(request.POST.get("agreed")),
     } | ({"Machines": Machines.OWN} if options.own_machines else {})
 
@@ -273,6 +277,9 @@ def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> H
     if many:
         hint = 'empty the fields of "Array" or of "Schedule"'
         raise Refusal("invalid_array", "an array cannot have a schedule", status=422, hint=hint)
+    if payload.pop("After"):
+        hint = 'empty the fields of "After" or of "Schedule"'
+        raise Refusal("invalid_request", "a schedule cannot wait for other work", status=422, hint=hint)
     del payload["Queue"]  # every run waits for room
     answer = invoke(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
     for warning in answer["Warnings"]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 
 from django.contrib.auth.decorators import login_required
@@ -16,6 +17,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 from capabilities.caller import address_of, identity_of
 from deployments.access.browse.services import Browsed
 from deployments.access.browse.views import files_page
+from deployments.access.exec.rules import SSH_SUFFIX
 from deployments.access.exec.services import EXEC
 from deployments.lifecycle.allocation.requests import allocation_or_404
 from deployments.lifecycle.allocation.views import STATS, figures
@@ -170,7 +172,12 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
         raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {why}")
     nonce = secrets.token_urlsafe(18)
     head = Head(request, deployment, "terminal", alone=True)
-    response = show_tab(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC)
+    # Another person's deployment, and one with an unusual name, go by their id.
+    plain = deployment.owner_id == identity.pk and re.fullmatch("[a-z0-9][a-z0-9_-]*", deployment.name)
+    host = f"{deployment.name if plain else deployment.pk[:12]}{SSH_SUFFIX}"
+    if deployment.allocations.count() > 1:
+        host = f"{found.name}.{host}"
+    response = show_tab(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC, ssh_host=host)
     response.style_nonce = nonce  # type: ignore[attr-defined]
     response.headers["Cache-Control"] = "no-store"
     return response

@@ -24,6 +24,7 @@ from deployments.placement.consent.rules import (
 )
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.secrets import names_in
+from deployments.storage.dataset.selectors import staying_here
 from node.capability.rules.money import money_or_none
 from node.peers.selectors.names import SiteNames
 
@@ -37,6 +38,8 @@ def allowed_sites_for(
     person = str(owner)
     if machines is Machines.OWN:
         return AllowedSites(person, f"{STAYS}, as was chosen for it")
+    if ensemble is not None and (dataset := staying_here(owner, ensemble)):
+        return AllowedSites(person, f"{STAYS}, because the dataset {dataset} must not go to lent machines")
     teams = [*team_ids(owner), *([team_id] if team_id else [])]
     rules = OwnMachinesRule.objects.filter(Q(identity=owner) | Q(team__in=teams))
     for rule in rules.select_related("team__organisation").order_by("pk"):

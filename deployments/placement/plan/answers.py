@@ -31,6 +31,7 @@ class PlannedPlace(TypedDict):
     compared: list[ComparedPart]
     why: Reason
     allocations: list[str]
+    datasets: list[str]
     resources: ResourcesView
     ports: PlannedPorts
 

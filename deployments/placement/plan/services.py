@@ -61,6 +61,7 @@ from deployments.services.succession import namesakes
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats import answers
+from deployments.storage.dataset.selectors import Travel, with_datasets
 from deployments.storage.volume.places import request_of
 from deployments.storage.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared
@@ -293,7 +294,7 @@ def plan(
     `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config, _ = bound_runtime(owner, volumes_adopted(owner, given.parsed.required()))
+    config, _ = bound_runtime(owner, volumes_adopted(owner, with_datasets(owner, given.parsed.required())))
     called, demand = name_of(config, name), bidding.demand_of(config)
     before = list(namesakes(owner, called).values_list("pk", flat=True)) if replace_same else []
     deployment = Deployment(
@@ -459,7 +460,7 @@ class _Placed:
         self._offers = {(offer.ensemble_node, offer.provider): offer for offer in offers}
         self._whys = {(why.offer.ensemble_node, why.offer.provider): why.reason.document() for why in whys}
         self._named = {key: node.name for key, node in nodes.items()}
-        self._sites = SiteNames()
+        self._sites, self._travel = SiteNames(), Travel(config)
 
     def price(self, name: str, key: str) -> Money | None:
         """Return the price for an hour of the ensemble node `name` on the node with this key."""
@@ -484,6 +485,7 @@ class _Placed:
                 "answers.Reason", {part: with_names(str(text), self._named) for part, text in why.items()}
             ),
             "allocations": list(spec.allocations),
+            "datasets": self._travel.sentences(name, node.pk, node.name),
             "resources": bidding.needed_by_node(spec, self._config).view(),
             "ports": {
                 "static": [port.public for port in spec.ports if port.public],
@@ -496,7 +498,7 @@ class _Placed:
         needed = {
             name: bidding.needed_by_node(spec, self._config) for name, spec in self._config.nodes.items()
         }
-        found = comparison(self._priced, needed, self._weights)
+        found = comparison(self._priced, needed, self._weights, self._travel)
         return {
             (item.ensemble_node, str(item.node.pk)): row
             for item, row in zip(self._priced, found, strict=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from django.db import transaction
 from django.db.models import Q, Sum
@@ -48,7 +48,7 @@ def used_by(
     people = list(owners)
     volumes, kept = volumes_of(people), _kept_by(people, without)
     found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept[one.pk]) for one in people}
-    rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED)
+    rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED, awaits=None)
     rows = rows.exclude(pk__in=[without, *predecessors])
     if succeeds:
         rows = rows.exclude(desired=states.Desired.STOP, name=succeeds)
@@ -130,14 +130,18 @@ def enforce(
         predecessors=predecessors,
         running_time_s=running_time_s,
     )
+    _refuse(reasons)
+
+
+def demand_within(owner: Identity, demand: Demand, running_time_s: float) -> None:
+    """Raise Refusal if `demand` exceeds a limit by itself. Work that starts later can wait for what others hold."""
+    _refuse(broken(limits_of(owner)[0], Amounts(), Amounts.of(demand), running_time_s or None))
+
+
+def _refuse(reasons: Sequence[Reason]) -> None:
     if reasons:
-        raise Refusal(
-            "quota_exceeded",
-            "; ".join(reason.message for reason in reasons),
-            status=409,
-            hint=reasons[0].hint,
-            reasons=reasons,
-        )
+        detail = "; ".join(reason.message for reason in reasons)
+        raise Refusal("quota_exceeded", detail, status=409, hint=reasons[0].hint, reasons=tuple(reasons))
 
 
 def quota_set(identity: Identity | None, values: dict[str, int | None]) -> Quota:

@@ -42,6 +42,7 @@ from deployments.rules.reasons import Line, line
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.copies import nodes_apart
 from deployments.spec.ensemble.model import EdgeSpec, Ensemble
+from deployments.storage.dataset.selectors import Travel
 from node.capability.rules.comparator import Compared, Job, compare
 from node.capability.rules.location import COORDINATES_KM, Coordinates
 from node.capability.rules.money import Money, money_or_none
@@ -285,13 +286,13 @@ def _costed(ensemble: Ensemble, priced: Sequence[Priced], peers: Mapping[str, Pe
     for item, amount in zip(priced, amounts, strict=True):
         if amount is not None:
             dearest[item.ensemble_node] = max(dearest.get(item.ensemble_node, Decimal(0)), amount)
-    offers = []
+    offers, travel = [], Travel(ensemble)
     for item, price, amount in zip(priced, prices, amounts, strict=True):
         top = dearest.get(item.ensemble_node, Decimal(0))
         # A price in another currency cannot be compared: it counts as the highest.
         worth = amount if price is None or amount is not None else max(top, Decimal(1))
         peer = peers.get(item.node.site)
-        traits = traits_of(item, worth, peer, kept[peer.did] if peer else OWN)
+        traits = traits_of(item, worth, peer, kept[peer.did] if peer else OWN, travel)
         terms = cost_of(traits, max(top, worth or Decimal(0)), weights)
         offers.append(Offer(item.ensemble_node, str(item.node.pk), round(sum(terms.values()), 6), terms))
     return offers
@@ -303,7 +304,9 @@ def weights_for(chosen: Mapping[str, float]) -> dict[str, float]:
     return {**WEIGHTS, **((nodes[0].preferences.get(PREFER) if nodes else None) or {}), **chosen}
 
 
-def traits_of(item: Priced, price: Decimal | None, peer: Peer | None, promises: Promises) -> Traits:
+def traits_of(
+    item: Priced, price: Decimal | None, peer: Peer | None, promises: Promises, travel: Travel
+) -> Traits:
     """Return the properties of a bid that the capability comparator uses; `peer` is None for a node of this site."""
     return Traits(
         price=price,
@@ -313,12 +316,13 @@ def traits_of(item: Priced, price: Decimal | None, peer: Peer | None, promises: 
         promises_kept=promises.kept,
         fraction=item.terms.fraction,
         known=promises.known,
+        data_lacking=travel.fraction(item.ensemble_node, item.node.pk),
         free=item.terms.free or {},
     )
 
 
 def comparison(
-    priced: Sequence[Priced], needed: Mapping[str, Resources], weights: Mapping[str, float]
+    priced: Sequence[Priced], needed: Mapping[str, Resources], weights: Mapping[str, float], travel: Travel
 ) -> list[Compared]:
     """Compare each bid with what its ensemble node needs."""
     peers = _peers(priced)
@@ -330,7 +334,7 @@ def comparison(
     rows = []
     for item, amount in zip(priced, prices, strict=True):
         peer = peers.get(item.node.site)
-        traits = traits_of(item, amount, peer, kept[peer.did] if peer else OWN)
+        traits = traits_of(item, amount, peer, kept[peer.did] if peer else OWN, travel)
         job = Job(in_units(needed[item.ensemble_node]), dearest[item.ensemble_node])
         rows.append(compare(job, traits, weights))
     return rows

@@ -62,7 +62,7 @@ def bids_take(
         refuse_forbidden(part, node, invoker)
         # The firewall may have failed since the bid.
         executors = [(one.executor, f"allocations.{name}.executor") for name, one in part.allocations.items()]
-        if reasons := tuple(firewall_reasons(node, invoker, executors, sealed=part.sealed)):
+        if reasons := tuple(firewall_reasons(node, invoker, executors, sealed=bool(part.egress))):
             raise Refusal("declined", reasons[0].message, status=409, hint=reasons[0].hint, reasons=reasons)
     bid_unlock(invoker, chosen.ensemble_id)
     _bids_taken(request, providers)

@@ -185,11 +185,11 @@ def _networks(ensemble: Ensemble, report: Report, places: Places) -> None:
                 f"{name} has no address of its own that a check could reach",
                 "use type command, which runs inside",
             )
-        if ensemble.sealed and spec.workload.network_mode == HOST:
+        if ensemble.egress and spec.workload.network_mode == HOST:
             report.error(
                 join(join(join("allocations", name), "execution"), "network_mode"),
                 places.mark("allocations", name, "execution", "network_mode"),
-                f"{name} is in the machine's own network, where `egress: none` cannot hold",
+                f"{name} is in the machine's own network, where `egress: {ensemble.egress}` cannot hold",
                 "leave one of them out",
             )
         other = ensemble.allocations.get(spec.network_of)

@@ -68,6 +68,7 @@ __all__ = [
     "MAY_COMPLETE",
     "NONE",
     "NO_EGRESS",
+    "PUBLIC_EGRESS",
     "NodeSpec",
     "OFFER",
     "PAUSE",
@@ -87,7 +88,7 @@ __all__ = [
     "VolumeSpec",
 ]
 Named = TypeVar("Named", AllocationSpec, NodeSpec)
-EGRESS, NO_EGRESS = "egress", "none"
+EGRESS, NO_EGRESS, PUBLIC_EGRESS = "egress", "none", "internet"
 # The key in `metadata` with the names of the volumes that are not deleted with the deployment.
 EXTERNAL_VOLUMES = "external_volumes"
 
@@ -139,7 +140,8 @@ class Ensemble(Spec):
         root_members.BID_WEIGHTS, "how much each part of a bid's cost counts"
     )
     egress: str = member(
-        forms.word((NO_EGRESS,)), "none: the workloads reach nothing outside their deployment"
+        forms.word((NO_EGRESS, PUBLIC_EGRESS)),
+        "none: the workloads reach nothing outside their deployment; internet: at most what guests reach",
     )
     timing: Timing = Timing()
 

@@ -40,6 +40,10 @@ LINE_MAX: Final = 1 << 29
 FILES_VOLUME: Final = ".files"
 # The same for the caches of the owner's builds.
 CACHES_VOLUME: Final = ".build-caches"
+# The same for the originals of the owner's datasets, and for the copies that a node has fetched for a site.
+DATASETS_VOLUME, COPIES_VOLUME = ".datasets", ".dataset-copies"
+# The site fills these volumes itself, and no ensemble can name one.
+MANAGED_VOLUMES: Final = (FILES_VOLUME, CACHES_VOLUME, DATASETS_VOLUME, COPIES_VOLUME)
 
 Reads = Callable[[str], bytes]
 

@@ -11,7 +11,7 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.members.lifetime import Timing
 from deployments.spec.ensemble.members.root_members import ContractSpec
-from deployments.spec.ensemble.model import EGRESS, NO_EGRESS
+from deployments.spec.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS
 from deployments.spec.ensemble.names import NODE_NAME
 from deployments.spec.ensemble.problems import Mark, join
 from deployments.spec.ensemble.text.tree import Mapping as Map
@@ -59,9 +59,11 @@ def read_whole(top: Section) -> Whole:
         return Whole()
     timing = {key: text for key in Timing.members() if (text := own.text(key))}
     found = Whole(_switch(own, "spread"), own.text(EGRESS), timing, _contracts(own))
-    if found.egress not in ("", NO_EGRESS):
+    if found.egress not in ("", NO_EGRESS, PUBLIC_EGRESS):
         said = f"{found.egress[:40]!r} is no egress"
-        own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), said, f"write {NO_EGRESS}, or leave it out")
+        own.notes.refuse(
+            own.at(EGRESS), own.mark(EGRESS), said, f"write {NO_EGRESS} or {PUBLIC_EGRESS}, or leave it out"
+        )
     for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
         own.take(key)
         own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")

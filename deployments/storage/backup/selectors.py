@@ -16,7 +16,7 @@ from capabilities.services import bound_to
 from deployments.lifecycle.version.selectors import readable, wanted_in
 from deployments.models import Allocation, VolumeBackup
 from deployments.spec.ensemble.model import BackupSpec
-from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.services import demand_able, why_not_copied
 from deployments.storage.volume.selectors import mounted_by
 from node.backup.models import Snapshot
@@ -108,7 +108,7 @@ def _wanted() -> list[Volume]:
     rows = Volume.objects.filter(delete_wanted=False, incoming_at=None).exclude(
         owner__kind=Identity.Kind.PEER
     )
-    rows = rows.exclude(name__in=(FILES_VOLUME, CACHES_VOLUME)).select_related("node", "owner")
+    rows = rows.exclude(name__in=MANAGED_VOLUMES).select_related("node", "owner")
     return [row for row in rows.order_by("pk") if not left_out_by(row)]
 
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 import base64
 import os
 
+from django.db.models import QuerySet
+
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.models import Allocation, Part
@@ -19,6 +21,7 @@ from deployments.rules import states
 from deployments.rules.paths import path_at
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.storage.dataset.services import copies_note, original_for
 from deployments.storage.files.messages import (
     AddParts,
     BundleRequest,
@@ -33,6 +36,7 @@ from deployments.storage.files.messages import (
 )
 from deployments.storage.files.services import results_left, results_source, store_of, store_with
 from node.actors.registry import Call, behavior
+from node.models import Node
 
 
 @behavior("/dms/node/deployment/files/missing", request=PartNames, response=MissingParts)
@@ -64,14 +68,15 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     row = parts.first()
     used = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     used = used.exclude(status__in=states.ALLOCATION_TERMINAL)
-    digests = {
-        digest
-        for params in used.values_list("spec__execution__params", flat=True)
-        for digest in Workload.of(params).bundles
-    }
-    if row is None or request.bundle not in digests:
+    workloads = [Workload.of(params) for params in used.values_list("spec__execution__params", flat=True)]
+    if row is not None and any(request.bundle in one.bundles for one in workloads):
+        store = store_with(row.deployment.owner, request.bundle)
+    elif row is not None and (nodes := _mounting(used, request.bundle)):
+        store = original_for(row.deployment.owner, request.bundle)
+        if request.bundle in request.chunks:  # a fetch begins with this chunk
+            copies_note(nodes, request.bundle, call.now)
+    else:
         raise not_found("file", request.bundle[:16])
-    store = store_with(row.deployment.owner, request.bundle)
     found: list[str] = []
     left = BUNDLE_CHUNK_BYTES
     for chunk in request.chunks:
@@ -83,6 +88,11 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
             break
         found.append(base64.b64encode(data).decode())
     return Parts(chunks=found)
+
+
+def _mounting(allocations: QuerySet[Allocation], digest: str) -> set[Node]:
+    rows = allocations.select_related("node")
+    return {row.node for row in rows if any(file.digest == digest for file in row.workload.datasets)}
 
 
 @behavior(path_at("{id}", "results"), request=ResultsRequest, response=ResultsResponse)

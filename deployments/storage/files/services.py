@@ -7,7 +7,7 @@ from collections.abc import Container
 from dataclasses import asdict
 from typing import Any
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
@@ -17,7 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.lifecycle.allocation.services.kept import startable_deployments
 from deployments.lifecycle.version.selectors import earlier_in_use, versions_in_use, versions_kept
-from deployments.models import Allocation, Array, Hook, Version, VmImage
+from deployments.models import Allocation, Array, Hook, Version, VmImage, Wait
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules.events import EventKind
 from deployments.rules.states import ArrayState
@@ -144,7 +144,9 @@ def files_in_use() -> set[str]:
     retried = _files_of(Array.objects.exclude(state=ArrayState.COMPLETED))
     specs = (spec for work in planned() for spec in work.ensemble.allocations.values())
     later = {one for spec in specs for one in _files(spec.workload)}
-    return _files_of(versions_in_use(deployments)) | later | retried | earlier | hooked | set(named)
+    awaited = Wait.objects.filter(Q(deployment__awaits=True) | Q(array__awaits=True)).exclude(bundle="")
+    results = awaited.values_list("bundle", flat=True)
+    return _files_of(versions_in_use(deployments)) | later | retried | earlier | hooked | {*named, *results}
 
 
 def files_kept() -> set[str]:

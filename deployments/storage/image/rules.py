@@ -19,6 +19,8 @@ BUILT: Final = "dms-build.local/"
 PULLED: Final = "DMS_PULLED"
 # The images that each node makes of its own programs.
 OWN: Final = "dms.local/"
+# The one that fills a volume from the web.
+FETCH: Final = f"{OWN}fetch:1"
 ALWAYS, NEVER = "always", "never"
 # A shorter beginning of an id may be a name, too.
 ID: Final = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{12,64}")

@@ -28,7 +28,7 @@ from node.machine.services.ledger import draining_reasons
 from node.models import Node, Volume
 from node.pages.live import changed
 from node.selectors import onboarded
-from node.volume.people import folder_name, name_parts
+from node.volume.people import folder_name, name_parts, name_with_key, person_key
 from node.volume.services import BESIDE
 from node.wake import node_queue, wake
 
@@ -67,6 +67,14 @@ def row_for(node: Node, owner: Identity, folder: str, name: str) -> Volume:
         text = f"the former volume {name_parts(name)[0]} on {node.name} is still being deleted"
         raise Refusal("volume_going", text, status=409)
     row.owner = owner
+    return row
+
+
+def row_there(node: Node, owner: Identity, name: str) -> Volume:
+    """Return the same for a volume on another site, with the name that it has there."""
+    key = person_key(owner.did, node.site)
+    row = row_for(node, owner, key, name)
+    row.stored_as = row.stored_as or name_with_key(row.name, key)
     return row
 
 

@@ -20,7 +20,7 @@ from deployments.storage.transfer.incoming import (
     incoming_keep,
     incoming_open,
     incoming_whole,
-    row_for,
+    row_there,
 )
 from deployments.storage.transfer.services import (
     transfer_announce,
@@ -35,7 +35,6 @@ from deployments.storage.volume.selectors import mounted_by, mounts_of
 from node.machine.signals import freed
 from node.models import Volume
 from node.selectors import host_node
-from node.volume.people import name_with_key, person_key
 
 # A pause is this part of the time for which a transfer has waited, up to a limit.
 PAUSE_PART: Final = 0.1
@@ -71,7 +70,7 @@ def request_of(transfer: Transfer, source: Volume) -> ReceiveRequest:
     target, name = transfer.target, transfer.name
     if target.site:
         with transaction.atomic():
-            row = _final_there(transfer)
+            row = row_there(transfer.target, transfer.owner, transfer.name)
         if transfer.copy_id is None:
             demand_name(row, replace=transfer.replace)
         name = row.stored_as
@@ -89,14 +88,6 @@ def request_of(transfer: Transfer, source: Volume) -> ReceiveRequest:
     return asked
 
 
-def _final_there(transfer: Transfer) -> Volume:
-    """Return this site's row, which may be unsaved, of the volume that a copy on another site becomes."""
-    key = person_key(transfer.owner.did, transfer.target.site)
-    row = row_for(transfer.target, transfer.owner, key, transfer.name)
-    row.stored_as = row.stored_as or name_with_key(row.name, key)
-    return row
-
-
 def copy_open(transfer: Transfer, asked: ReceiveRequest) -> Volume | None:
     """Return the row of the half-made copy; None if the transfer has ended.
 
@@ -106,7 +97,7 @@ def copy_open(transfer: Transfer, asked: ReceiveRequest) -> Volume | None:
     with transaction.atomic():
         goes_on = _open(transfer).select_for_update().exists()
         if target.site:
-            copy = half_made(_final_there(transfer), asked)
+            copy = half_made(row_there(transfer.target, transfer.owner, transfer.name), asked)
             copy.stored_as = copy.stored_as or copy.name
             incoming_begin(copy, asked, now)
         elif goes_on:
@@ -205,7 +196,7 @@ def transfer_done(transfer: Transfer, asked: ReceiveRequest) -> None:
         before = volume_at(transfer.target, transfer.owner, transfer.name) if transfer.snapshot else None
         if transfer.target.site:
             Volume.objects.filter(copied_by=transfer).exclude(becomes="").delete()
-            incoming_whole(copy := _final_there(transfer), asked, now)
+            incoming_whole(copy := row_there(transfer.target, transfer.owner, transfer.name), asked, now)
             copy.used_bytes, copy.measured_at = transfer.total_bytes, now
         else:
             copy = incoming_keep(transfer.target, transfer.owner, asked, now)

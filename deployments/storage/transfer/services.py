@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer, Update, VolumeBackup
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE
-from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME, MANAGED_VOLUMES
 from deployments.storage.transfer.incoming import demand_name, demand_room, demand_welcome
 from deployments.storage.volume.removal import volume_delete
 from node.models import Node, Peer, Volume
@@ -104,6 +104,7 @@ def why_not_copied(volume: Volume) -> str:
         (volume.disputed, "several people used it, and no administrator has said whose it is"),
         (volume.name == FILES_VOLUME, "it holds uploaded files, which travel by themselves"),
         (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each node makes itself"),
+        (volume.name in MANAGED_VOLUMES, "it holds datasets, which travel by themselves"),
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )
     return next((why for holds, why in reasons if holds), "")

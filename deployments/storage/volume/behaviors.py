@@ -1,4 +1,4 @@
-"""Behaviors of volumes: list them with their sizes, delete one that is not in use, and say whose one is."""
+"""Behaviors of volumes: list them with their sizes, create or delete one, and say whose one is."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import sees_all
 from deployments.outside import Command
-from deployments.rules.browsing import path_checked
+from deployments.rules.browsing import CHANGING, path_checked
 from deployments.rules.sharing import Level
 from deployments.rules.users import Users
+from deployments.storage.transfer.creating import volume_create
 from deployments.storage.volume import removal
 from deployments.storage.volume.messages import (
     Declared,
     VolumeAssignRequest,
+    VolumeCreateRequest,
     VolumeDeleteRequest,
     VolumeDeleteResponse,
     VolumeFilesRequest,
@@ -41,6 +43,7 @@ from deployments.storage.volume.tickets import files_ticket
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import public_id
 from node.models import Node, Volume
+from node.peers.services.remote_nodes import machine_named
 from node.selectors import node_named
 
 SHOWN = 10
@@ -85,6 +88,27 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
 
 
 @behavior(
+    "/dms/node/volume/create",
+    request=VolumeCreateRequest,
+    response=VolumeItem,
+    changes=True,
+    audit="create the volume {Name:volume}[ on {Node}]",
+)
+def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
+    """Create an empty volume. Deployments that mount it run on its node."""
+    there = Volume.objects.filter(
+        owner=call.invoker, name=request.name, delete_wanted=False, incoming_at=None
+    )
+    if other := there.select_related("node").first():
+        text = f"you have a volume called {other.name} already, on {other.node.name}"
+        raise Refusal(
+            "volume_exists", text, status=409, hint=f"{DMS} volume copy brings it to another machine"
+        )
+    node = machine_named(request.node) if request.node else call.node
+    return _item(volume_create(call.invoker, node, request.name, call.now), Users([]))
+
+
+@behavior(
     "/dms/node/volume/delete",
     request=VolumeDeleteRequest,
     response=VolumeDeleteResponse,
@@ -114,6 +138,8 @@ def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse
     demand_on_volume(call.invoker, row, call.path)
     if call.source == "peer":
         raise Refusal("files_need_login", "files need a login or an API token of this site", status=409)
+    if request.files in CHANGING:
+        removal.refuse_datasets(row)
     command = Command(files=request.files, argv=(path_checked(request.path),))
     return files_ticket(call, row, command, "/ws/exec/")
 
@@ -188,6 +214,7 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         id=row.pk,
         name=row.name,
         node=row.node.name,
+        peer=row.node.peer_id,
         site=row.node.site,
         unnamed=declared if row.deployment_name else None,
         missing=row.missing_at is not None,

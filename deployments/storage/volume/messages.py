@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from deployments.rules.browsing import PATH_MAX, FileWork
+from deployments.rules.browsing import PATH_MAX, FileWork, SyncWork
 from deployments.storage.volume.remote.messages import NAME_PATTERN
 from node.actors.rules.message import Message
 
@@ -31,6 +31,7 @@ class VolumeItem(Message):
     id: int = Field(alias="ID")
     name: str = Field(alias="Name")
     node: str = Field(alias="Node")
+    peer: str = Field("", alias="Peer", description="Peer id of its node, for `peer` in an ensemble.")
     site: str = Field("", alias="Site", description="DID of the site of its node; empty: this one.")
     unnamed: Declared | None = Field(None, alias="Unnamed", description="Null for a volume with a name.")
     missing: bool = Field(False, alias="Missing", description="Its files are gone.")
@@ -105,6 +106,18 @@ class VolumeInfoResponse(VolumeItem):
     quota_bytes: int | None = Field(None, alias="QuotaBytes", description="The quota; null: no limit.")
 
 
+class VolumeCreateRequest(Message):
+    """The name of an empty volume, and its place."""
+
+    name: str = Field(alias="Name", pattern=NAME_PATTERN)
+    node: str = Field(
+        "",
+        alias="Node",
+        max_length=160,
+        description="A node of any site, or another site; empty: the host node.",
+    )
+
+
 class VolumeDeleteRequest(VolumeInfoRequest):
     """The volume to delete. Node and owner are needed only if several volumes have that name."""
 
@@ -112,7 +125,7 @@ class VolumeDeleteRequest(VolumeInfoRequest):
 class VolumeFilesRequest(VolumeInfoRequest):
     """The volume, the path of a file or folder in it, and what to do there."""
 
-    files: FileWork = Field(alias="Files")
+    files: FileWork | SyncWork = Field(alias="Files")
     path: str = Field("/", alias="Path", max_length=PATH_MAX)
 
 

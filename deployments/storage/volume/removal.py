@@ -9,6 +9,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.rules.users import Users
+from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME
 from deployments.storage.volume.remote.selectors import only_listed
 from deployments.storage.volume.selectors import users_seen
 from node.machine.signals import freed
@@ -22,6 +23,13 @@ TAKE_AWAY: Final = "workers.tasks.execute.disks"
 SHOWN: Final = 10
 
 
+def refuse_datasets(row: Volume) -> None:
+    """Raise Refusal for a change to a volume with datasets: others rely on their content."""
+    if row.name in (DATASETS_VOLUME, COPIES_VOLUME):
+        hint = f"{DMS} volume withdraw NAME frees the room of one, and unused copies go by themselves"
+        raise Refusal("holds_datasets", f"the volume {row.name} holds datasets", status=409, hint=hint)
+
+
 def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
 
@@ -29,6 +37,7 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     The refusal names only allocations that `asker` may see.
     """
     node = row.node
+    refuse_datasets(row)
     if why := only_listed(node):
         hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
         raise Refusal("older_release", why, status=409, hint=hint)

@@ -9,8 +9,10 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
-from capabilities.models import Identity
+from capabilities.models import Identity, Team
+from capabilities.people.services import team_ids
 from capabilities.services import sees_all
+from deployments.storage.transfer.services import why_not_copied
 from deployments.storage.volume.remote.selectors import only_listed
 from deployments.storage.volume.selectors import (
     disk_quota,
@@ -29,6 +31,7 @@ LIST = "/dms/node/volume/list"
 INFO = "/dms/node/volume/info"
 DELETE = "/dms/node/volume/delete"
 ASSIGN = "/dms/node/volume/assign"
+PUBLISH = "/dms/node/volume/dataset/publish"
 SORTS = {
     "name": "name",
     "owner": "owner__name",
@@ -92,6 +95,17 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "backup": volume.snapshots.first(),
         "people": _people(volume) if decides and volume.node.site else (),
     }
+    if volume.owner_id == identity.pk and invocation.may(identity, PUBLISH) and not why_not_copied(volume):
+        dataset = identity.datasets.filter(name=volume.name).first()
+        teams = sorted(
+            map(str, Team.objects.filter(pk__in=team_ids(identity)).select_related("organisation"))
+        )
+        context |= {
+            "may_publish": True,
+            "teams": teams,
+            "dataset": dataset,
+            "dataset_team": str(dataset and dataset.team),
+        }
     return render(request, "deployments/volume.html", context)
 
 

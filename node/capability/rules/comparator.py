@@ -34,6 +34,7 @@ class Traits:
     `load`, `promises_kept`, `known`: 0 to 1.
     `fraction`: how much of the node's free resources is needed, 0 to 1.
     `speed`: of one core, as a multiple of an ordinary core.
+    `data_lacking`: how much of the job's datasets would have to travel to it, 0 to 1.
     `free`: the amounts that it can still promise, by unit.
     """
 
@@ -44,6 +45,7 @@ class Traits:
     promises_kept: float | None = None
     fraction: float | None = None
     known: float | None = None
+    data_lacking: float = 0.0
     free: Mapping[str, int] = field(default_factory=dict)
 
 
@@ -224,6 +226,16 @@ class Known(Preference):
         return None if node.known is None else 1 - node.known
 
 
+class Data(Preference):
+    """Having the datasets already is better."""
+
+    name, about, weight = "data", "how much of the datasets would have to travel to it", 3.0
+
+    def burden(self, job: Job, node: Traits) -> float | None:
+        """Return the fraction that it lacks."""
+        return node.data_lacking
+
+
 PARTS: dict[str, Criterion] = {}
 # The weighted ones among them.
 PREFERENCES: dict[str, Preference] = {}
@@ -248,6 +260,7 @@ for _part in (
     Promises(),
     Balance(),
     Known(),
+    Data(),
 ):
     register(_part)
 

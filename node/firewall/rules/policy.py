@@ -37,15 +37,18 @@ class Guests:
     allowed: bool  # there are addresses that all guests may reach
 
 
-def egress_for(whom: str, rules: Mapping[str, Rule]) -> Egress:
+def egress_for(whom: str, rules: Mapping[str, Rule], *, guarded: bool = False) -> Egress:
     """Return the reach of `own`, of `guests`, or of the site with this DID.
 
-    A site also has the openings of all guests, unless its own rule gives it no way out.
+    A site also has the openings of all guests, unless its own rule gives it no way out. Work that asks to be
+    `guarded` reaches at most the internet and the openings.
     """
     rule = rules.get(whom, Rule())
     above = Egress(USUAL[whom]) if whom in USUAL else egress_for(GUESTS, rules)
     reach = rule.reach or above.reach
     if reach is Reach.EVERYTHING:
-        return Egress()
+        if not guarded:
+            return Egress()
+        reach = Reach.INTERNET
     inherited = () if rule.reach is Reach.NOTHING else above.openings
     return Egress(reach, tuple(dict.fromkeys((*inherited, *rule.openings))))

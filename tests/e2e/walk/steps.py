@@ -329,7 +329,92 @@ def delete_volume(walker: Walker, owner: Person) -> None:
         forget(owner, volume)
 
 
-# Schedules and arrays
+@step(VOLUME + "create", when=lambda owner: not owner.called(SPARE), weight=0.7)
+def create_and_sync(walker: Walker, owner: Person) -> None:
+    node, row = walker.chance.choice([OWN, PROVIDER]), str(next(walker.numbers))
+    if not walker.type(owner, "volume", "create", SPARE, "--node", node).done:
+        return
+    owner.volumes.append(volume := Volume(SPARE, node))
+    who = walker.somebody(owner)
+    (folder := walker.sites.folder / who.name / f"in{row}").mkdir()
+    (folder / "rows").write_text(f"{row}\n")
+    words = ("volume", "sync", folder.name, f"{owner.name}/{SPARE}")
+    if walker.type(who, *words, allowed=who.may_with_volumes("use", owner)).done:
+        volume.rows = frozenset({row})
+
+
+@step(when=lambda owner: owner.called(DATA), weight=0.7)
+def sync_back(walker: Walker, owner: Person) -> None:
+    who, volume = walker.chance.choice(walker.people), walker.chance.choice(owner.called(DATA))
+    rows = walker.sites.folder / who.name / f"out{next(walker.numbers)}" / "rows"
+    words = ("volume", "sync", f"{owner.name}/{DATA}", str(rows.parent), "--node", volume.node)
+    if walker.type(who, *words, allowed=who.may_with_volumes("use", owner)).done:
+        demand_rows(volume, rows.read_text() if rows.exists() else "")
+
+
+def demand_rows(volume: Volume, text: str) -> None:
+    assert volume.rows <= set(text.split()) <= volume.rows | volume.unsure, f"rule 3: other rows: {text}"
+
+
+@step(
+    *(f"{VOLUME}dataset/{verb}" for verb in ("publish", "audience", "withdraw")),
+    when=lambda owner: owner.volumes,
+)
+def publish_mount_and_withdraw(walker: Walker, owner: Person) -> None:
+    volume, name = walker.chance.choice(owner.volumes), f"set{next(walker.numbers)}"
+    if not walker.type(owner, "volume", "publish", *named(owner, volume), "--as", name, "--wait").done:
+        return
+    assert not owner.mounts(volume), "rule 3: a volume was published while a service wrote to it"
+
+    def mount(who: Person, *, allowed: bool) -> None:
+        words = (
+            "run",
+            "--rm",
+            *SMALL,
+            "--dataset",
+            f"{owner.name}/{name}:/set",
+            IMAGE,
+            "sh",
+            "-c",
+            "cat /set/rows; :",
+        )
+        if (answer := walker.type(who, *words, allowed=allowed)).done:
+            demand_rows(volume, answer.out)
+
+    who, audience = walker.chance.choice(walker.people), walker.chance.choice([("--site",), ("--team", TEAM)])
+    mount(who, allowed=who is owner)
+    if walker.type(owner, "volume", "audience", name, *audience).done:
+        perhaps_disturb(walker)
+        mount(who, allowed=who is owner or who.in_team or TEAM not in audience)
+    words = ("volume", "withdraw", f"{owner.name}/{name}")
+    assert walker.type(who, *words, allowed=who.oversees(owner)).done or walker.type(owner, *words).done
+    mount(owner, allowed=False)
+
+
+# Schedules, arrays and chains
+
+
+@step(weight=0.7)
+def chain(walker: Walker, owner: Person) -> None:
+    who, row = walker.somebody(owner), str(next(walker.numbers))
+    first = (
+        "run",
+        "-d",
+        "--name",
+        f"first{row}",
+        *SMALL,
+        "--results",
+        "/row",
+        IMAGE,
+        "sh",
+        "-c",
+        f"echo {row} >/row",
+    )
+    if walker.type(owner, *first).done:
+        second = ("run", "--rm", "--after", f"{owner.name}/first{row}:/in", *SMALL, IMAGE, "cat", "/in/row")
+        answer = walker.type(who, *second, allowed=who.oversees(owner))
+        assert answer.out.split() == [row] * answer.done, "rule 3: it has got other results"
+        walker.type(owner, "delete", f"first{row}", "--stop")
 
 
 @step(DEPLOYMENT + "schedule/set", when=lambda owner: owner.called(DATA))

@@ -50,7 +50,10 @@ A: /dms/site/settings/get /dms/site/settings/set
 A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
 D: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/new /dms/node/deployment/plan
-D: /dms/node/deployment/plan/machines
+D: /dms/node/deployment/plan/machines /dms/node/deployment/plan/template /dms/node/allocation/exec/connect
+V: /dms/node/deployment/list/templates /dms/node/volume/list/datasets
+D: /dms/node/volume/create /dms/node/volume/dataset/publish /dms/node/volume/dataset/audience
+D: /dms/node/volume/dataset/withdraw
 D: /dms/node/deployment/price /dms/node/deployment/price/limit
 D: /dms/node/deployment/consent/get /dms/node/deployment/consent/accept /dms/node/deployment/consent/own
 D: /dms/node/deployment/prune /dms/node/deployment/publish /dms/node/deployment/shutdown
@@ -89,7 +92,7 @@ A: /dms/ensemble/{id}/allocation/start /dms/ensemble/{id}/allocation/health
 A: /dms/ensemble/{id}/allocation/health/register
 A: /dms/ensemble/{id}/allocation/stats /dms/ensemble/{id}/report /dms/ensemble/{id}/state
 A: /dms/deployment/volume/delete /dms/deployment/volume/files /dms/deployment/volume/list
-A: /dms/deployment/volume/keep /dms/deployment/volume/receive
+A: /dms/deployment/volume/forget /dms/deployment/volume/keep /dms/deployment/volume/receive
 D: /dms/node/volume/assign /dms/node/volume/copy /dms/node/volume/copy/cancel
 V: /dms/node/volume/copy/list /dms/node/volume/info/backup /dms/node/volume/list/backups
 D: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backup/deployment
@@ -267,6 +270,7 @@ V: POST:capabilities/do/ POST:deployments/check/ POST:jobs/<str:pk>/stop/ nodes/
 V: POST:peers/<int:pk>/block/ POST:peers/<int:pk>/messages/<int:number>/ peers/invite/
 V: POST:vm-images/<int:pk>/delete/
 V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/
+V: volumes/datasets/ POST:volumes/datasets/<int:pk>/withdraw/ POST:volumes/<int:pk>/publish/
 V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
 V: schedules/
@@ -317,6 +321,7 @@ USE: deployments/<str:pk>/files/
 MANAGE: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
 OWNER: deployments/<owner:owner>/<str:name>/move/
 USE: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
+USE: /dms/node/allocation/exec/connect
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
 USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/
@@ -341,7 +346,7 @@ OWNER: POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 OWNER: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backup/deployment
 UNRELATED: /dms/node/volume/list/backups
 OWNER: /dms/node/volume/info/backup volumes/<int:pk>/backups/
-OWNER: POST:volumes/<int:pk>/backups/ask/
+OWNER: POST:volumes/<int:pk>/backups/ask/ /dms/node/volume/dataset/publish POST:volumes/<int:pk>/publish/
 TEAM_MANAGE: DELETE:api/v1/volumes/(?P<pk>[/.]+)/
 OWNER: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/
@@ -382,7 +387,8 @@ SEE: /dms/node/deployment/info/schedule /dms/node/deployment/list/schedules sche
 MANAGE: /dms/node/deployment/schedule/pause /dms/node/deployment/schedule/resume POST:schedules/<str:pk>/act/
 OWNER: /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run /dms/node/deployment/schedule/delete
 UNRELATED: /dms/node/deployment/schedule/set
-UNRELATED: /dms/node/deployment/array/new
+UNRELATED: /dms/node/deployment/array/new /dms/node/deployment/plan/template /dms/node/volume/create
+UNRELATED: /dms/node/volume/list/datasets
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
 UNRELATED: /dms/notice/channel/add /dms/notice/delivery/again
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add

@@ -22,6 +22,7 @@ from docker.errors import APIError, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
+from deployments.rules.browsing import FOR_SSH
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -38,8 +39,9 @@ PLACE = "/volumes"
 def inside(engine: Engine, document: Container, command: Command) -> Terminal:
     """Work on the files of a running container."""
     leader = int((document.get("State") or {}).get("Pid") or 0)
+    who = _user_of(document, command) if command.files in FOR_SSH else {}
     if leader > 1 and os.geteuid() == 0 and is_in(leader, str(document["Id"])):
-        return Files(request(command, process=leader, belongs=str(document["Id"])))
+        return Files(request(command, process=leader, belongs=str(document["Id"]), **who))
     mode = str((document.get("HostConfig") or {}).get("PidMode") or "")
     if mode not in ("", "private", "host"):
         detail = (
@@ -50,12 +52,21 @@ def inside(engine: Engine, document: Container, command: Command) -> Terminal:
     return Beside(
         engine,
         # Among the container's own processes, the first one is certainly the right one.
-        request(command, process=leader if shared else 1, belongs=str(document["Id"]) if shared else ""),
+        request(
+            command, process=leader if shared else 1, belongs=str(document["Id"]) if shared else "", **who
+        ),
         # Without this right, and with the engine's profile, /proc does not show another container's files.
         pid_mode=f"container:{document['Id']}",
         cap_add=["SYS_PTRACE"],
         security_opt=["apparmor=unconfined"],
     )
+
+
+def _user_of(document: Container, command: Command) -> dict[str, str]:
+    """Return the user and the home folder that a command in the container would have."""
+    config = document.get("Config") or {}
+    homes = [entry.removeprefix("HOME=") for entry in config.get("Env") or () if entry.startswith("HOME=")]
+    return {"user": command.user or str(config.get("User") or ""), "home": homes[-1] if homes else ""}
 
 
 def below(engine: Engine, folder: Path, command: Command) -> Terminal:

@@ -342,10 +342,23 @@ class DockerExecutor(Defaults):
 
     def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to a port of the container through the engine."""
-        document = self._document(execution_id)
-        if not document or not document["State"].get("Running"):
-            raise ExecutorError(Cause.GONE, "the container does not run")
+        document = self._running(execution_id)
+        networks = document["NetworkSettings"].get("Networks") or {}
+        if not address or address not in (network.get("IPAddress") for network in networks.values()):
+            raise ExecutorError(
+                Cause.START_FAILED, f"not asked: {address} is not an address of the allocation"
+            )
         return self._tunnels.open(document, address, port, timeout_s)
+
+    def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
+        """Connect to any host from the container's network."""
+        return self._tunnels.open(self._running(execution_id), host, port, timeout_s)
+
+    def _running(self, execution_id: str) -> Container:
+        document = self._document(execution_id)
+        if document is None or not (document.get("State") or {}).get("Running"):
+            raise ExecutorError(Cause.GONE, "the container does not run")
+        return document
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Send SIGKILL and store the cause. Harmless when the container does not run."""
@@ -459,9 +472,7 @@ class DockerExecutor(Defaults):
 
     def open_terminal(self, execution_id: str, command: Command) -> Terminal:
         """Run a command inside the container, with the same user, limits and namespaces."""
-        document = self._document(execution_id)
-        if document is None or not (document.get("State") or {}).get("Running"):
-            raise ExecutorError(Cause.GONE, "the container does not run")
+        document = self._running(execution_id)
         if command.files == PAUSE:
             return Pause(self._engine, str(document["Id"]), self._home, execution_id)
         if command.files:

@@ -235,7 +235,7 @@ class ProcessExecutor(Defaults):
             raise ExecutorError(Cause.GONE, "the sandbox does not run")
         if command.files:
             group = Path(folder.request["groups"]["procs"]).parent.name
-            where = {"process": first[0], "belongs": group, "ids": folder.request["ids"]}
+            where = {"process": first[0], "belongs": group, "ids": folder.request["ids"], "home": "/work"}
             return Files(files_request(command, **where))
         return ProcessTerminal(folder.request, first[0], command)
 

@@ -20,7 +20,7 @@ from typing import Final
 
 from docker.errors import APIError
 
-from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
+from workers.executors.base import EXECUTOR, LABEL, Cause
 from workers.executors.docker.engine import Engine, unreachable
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
@@ -48,12 +48,6 @@ class Tunnels:
 
     def open(self, container: Container, address: str, port: int, timeout_s: float) -> socket.socket:
         """Return a socket that leads to the port. OSError is the answer of the container, as without a tunnel."""
-        # The address must be the container's own: the helper could reach others.
-        networks = container["NetworkSettings"].get("Networks") or {}
-        if not address or address not in (network.get("IPAddress") for network in networks.values()):
-            raise ExecutorError(
-                Cause.START_FAILED, f"not asked: {address} is not an address of the allocation"
-            )
         made = self._prepared(container, [*PYTHON, PROGRAM, address, str(port), str(timeout_s)])
         stream, begun = hijacked(self._engine, f"/exec/{made}/start", {"Detach": False, "Tty": False})
         try:

@@ -19,7 +19,10 @@ from workers.storage.browse.tree import CHUNK_BYTES
 
 PIPE_BYTES = 1 << 20
 END_S = 5.0
-MODULES = ("browse.tree", "browse.packer", "browse.unpacker", "browse.editor", "browse.program")
+MODULES = tuple(
+    f"browse.{name}"
+    for name in ("tree", "packer", "unpacker", "editor", "account", "sftp", "agent", "program")
+)
 _FOLDER = Path(__file__).parent
 _START = (
     "import sys; sys.path.insert(0, {0!r}); from workers.storage.browse.{1} import main; sys.exit(main())"

@@ -3,7 +3,8 @@
 An interpreter without packages (`-I -S`) runs this program, so its modules use only the standard library. It also runs
 in a container of its own, which gets their text. The only argument is a JSON document: the `act`, its `words`, and the
 `root`. In place of the root it may name a `process`, whose root that is, and the control group to which it `belongs`.
-With `ids`, the program works as that user and group. `room` has the most bytes that it may write, and what limits them.
+With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
+user's home folder. `room` has the most bytes that it may write, and what limits them.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -21,8 +22,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import IO, Any, Final
 
+from workers.storage.browse.account import account_of, outer_id
+from workers.storage.browse.agent import offer_agent
 from workers.storage.browse.editor import edit
 from workers.storage.browse.packer import packed, read_on
+from workers.storage.browse.sftp import Server
 from workers.storage.browse.tree import (
     CHUNK_BYTES,
     FOLDER,
@@ -126,16 +130,16 @@ class Output:
     """The output of the program: one line with the facts, and then content."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
+        self.file = file
         self._told = False
         self.code = 0
 
     def say(self, document: Mapping[str, object], chunks: Iterable[bytes] = ()) -> None:
         """Write the first line, and the content after it."""
         self._told = True
-        self._file.write(json.dumps(document).encode() + b"\n")
-        self._file.writelines(chunks)
-        self._file.flush()
+        self.file.write(json.dumps(document).encode() + b"\n")
+        self.file.writelines(chunks)
+        self.file.flush()
 
     def leave_out(self, text: str) -> None:
         """Say that something is missing in the content."""
@@ -154,10 +158,15 @@ class Output:
 def work(document: Order, out: Output) -> None:
     """Do what the document says."""
     tree = tree_of(document)
-    if ids := document.get("ids"):
-        os.setgroups([])
-        os.setgid(ids[1])
-        os.setuid(ids[0])
+    home = document.get("home", "")
+    if "user" in document:
+        account, process = account_of(tree, document["user"]), document["process"]
+        _become(
+            outer_id(process, "uid", account.uid), [outer_id(process, "gid", gid) for gid in account.gids]
+        )
+        home = home or account.home
+    elif ids := document.get("ids"):
+        _become(ids[0], ids[1:])
     act, words = document["act"], document["words"]
     path = words[0] if words else "/"
     numbers = [int(word) for word in words[1:]]
@@ -178,8 +187,27 @@ def work(document: Order, out: Output) -> None:
         out.say(make(tree, path))
     elif act == "edit":
         edit(tree.root, sys.stdin.buffer, out.say)
+    elif act == "sftp":
+        os.umask(0o022)
+        out.say({})
+        Server(tree, _folder_or_top(tree, home), document.get("room")).serve(sys.stdin.buffer, out.file)
+    elif act == "agent":
+        offer_agent(tree, out.say)
     else:
         raise Fault("unknown_act", f"there is no {act!r}")
+
+
+def _become(uid: int, gids: list[int]) -> None:
+    os.setgroups(gids[1:])
+    os.setgid(gids[0])
+    os.setuid(uid)
+
+
+def _folder_or_top(tree: Tree, path: str) -> str:
+    with suppress(Fault, OSError):
+        if tree.find(path).kind == "folder":
+            return path
+    return "/"
 
 
 def run(work: Callable[[Any, Output], None]) -> int:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Self, TypedDict
 
@@ -16,6 +18,8 @@ LINKS_MAX: Final = 40
 FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 # A pipe without a writer must not stop the program.
 FILE: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+# Only Linux can hold a file without opening it. Elsewhere this code works on a person's own files, with their rights.
+PIN: Final[int] = getattr(os, "O_PATH", 0)
 KINDS: Final = ((stat.S_ISDIR, "folder"), (stat.S_ISREG, "file"), (stat.S_ISLNK, "link"))
 # A program that runs as its owner does not travel: the owner is somebody else at the other end.
 MODE_BITS: Final = 0o1777
@@ -46,6 +50,8 @@ class Order(TypedDict, total=False):
     process: int
     belongs: str
     ids: list[int]
+    user: str
+    home: str
     room: tuple[int, str] | None
     archive: str
     missing: list[str]
@@ -72,15 +78,26 @@ class FolderEntry:
         """folder, file, link, or other; empty if nothing is there."""
         return kind_of(self.status.st_mode) if self.status else ""
 
-    def open(self) -> int:
-        """Open the file or folder. A workload may put a device in its place, and root must never open one."""
-        pinned = os.open(self.name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self.folder)
+    def open(self, flags: int = os.O_RDONLY) -> int:
+        """Open the file or folder."""
+        if not PIN:
+            return os.open(self.name, flags | FILE, dir_fd=self.folder)
+        with self.pinned() as path:
+            return os.open(path, flags | os.O_NONBLOCK | os.O_CLOEXEC)
+
+    @contextmanager
+    def pinned(self) -> Iterator[str]:
+        """Yield a path that means the file or folder for certain.
+
+        A workload may put a device in its place, and root must never open one.
+        """
+        handle = os.open(self.name, PIN | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self.folder)
         try:
-            if self.kind not in ("file", "folder") or kind_of(os.fstat(pinned).st_mode) != self.kind:
+            if self.kind not in ("file", "folder") or kind_of(os.fstat(handle).st_mode) != self.kind:
                 raise Fault("changed", f"{shown(self.name)} is being changed")
-            return os.open(f"/proc/self/fd/{pinned}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            yield f"/proc/self/fd/{handle}"
         finally:
-            os.close(pinned)
+            os.close(handle)
 
 
 def kind_of(mode: int) -> str:
@@ -107,6 +124,10 @@ class Tree:
         while self._opened:
             os.close(self._opened.pop())
 
+    def again(self) -> Tree:
+        """Return the same files as a tree that is closed by itself, for a program that finds many paths."""
+        return Tree(os.dup(self.root), self.closed, self._only)
+
     def find(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path, whose last step need not exist. With `follow`, it is not that of a link.
 
@@ -121,28 +142,29 @@ class Tree:
             if self._only and len(above) == 1 and step != self._only:
                 raise Fault("not_found", f"{path} does not exist")
             try:
-                handle = os.open(step, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above[-1])
+                status = os.lstat(step, dir_fd=above[-1])
             except FileNotFoundError:
                 if steps:
                     raise Fault("not_found", f"{path} does not exist") from None
                 return FolderEntry(above[-1], step, None)
-            self._opened.append(handle)
-            status = os.fstat(handle)
             if stat.S_ISLNK(status.st_mode) and (follow or steps):
                 links += 1
                 if links > LINKS_MAX:
                     raise Fault("not_found", f"{path} leads through too many links")
-                to = os.readlink("", dir_fd=handle)  # noqa: PTH115 - a Path has no open folder
+                to = os.readlink(step, dir_fd=above[-1])  # noqa: PTH115 - a Path has no open folder
                 above = [self.root] if to.startswith("/") else above
                 steps += _steps(to)
                 continue
+            if steps and stat.S_ISDIR(status.st_mode):
+                self._opened.append(os.open(step, PIN | FOLDER, dir_fd=above[-1]))
+                status = os.fstat(self._opened[-1])
             if stat.S_ISDIR(status.st_mode) and status.st_dev in self.closed:
                 raise Fault("closed", f"{path} belongs to the kernel: use a terminal")
             if not steps:
                 return FolderEntry(above[-1], step, status)
             if not stat.S_ISDIR(status.st_mode):
                 raise Fault("not_found", f"{path} does not exist: {shown(step)} is no folder")
-            above.append(handle)
+            above.append(self._opened[-1])
         if self._only and len(above) == 1:
             raise Fault("not_found", f"{path} does not exist")
         return FolderEntry(above[-1], ".", os.fstat(above[-1]))

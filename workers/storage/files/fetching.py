@@ -29,6 +29,7 @@ from node.workers.rules import on_worker_node
 from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
+from workers.storage.dataset.copies import store_for
 from workers.storage.files.context import Folder
 from workers.storage.files.downloads import downloaded
 from workers.storage.files.merging import folder_made
@@ -47,10 +48,12 @@ Result = TypeVar("Result")
 
 
 def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
-    """Return the request with the allocation's bundles and downloads. ExecutorError when they cannot be had."""
+    """Return the request with the allocation's bundles, datasets and downloads. Raise ExecutorError."""
     request = _with_downloads(request)
     if request.workload.bundles:
         request = _with_bundles(request, allocation)
+    if request.workload.datasets:
+        request = _with_datasets(request, allocation)
     volumes = {mount.destination: mount.source for mount in request.mounts}
     folders = [
         partial(folder_made, volumes[place], path, request.cancelled)
@@ -103,6 +106,18 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
         beginnings=tuple(beginnings),
         merges=tuple(merges),
     )
+
+
+def _with_datasets(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    mounts, source = list(request.mounts), source_of(allocation)
+    for file in request.workload.datasets:
+        try:
+            store = store_for(allocation, file.digest)
+        except Refusal as refusal:
+            raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.told}") from None
+        tree = _obtained(request, store, file.digest, source, partial(store.tree, file.digest))
+        mounts.append(Mount(tree, file.path, read_only=True))
+    return replace(request, mounts=tuple(mounts))
 
 
 def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:

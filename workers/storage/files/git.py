@@ -21,7 +21,7 @@ import httpcore
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import Bundle, pieces
+from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
@@ -36,6 +36,7 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import ignored_by_build
 from node.machine.rules.quantities import show_bytes
+from workers.storage.files.packing import bundle_of
 from workers.storage.files.store import Store
 from workers.storage.files.web import header, may_carry_login, opened
 
@@ -240,11 +241,11 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
                     outward.append(entry)
                 else:
                     left_out.append(unfit.detail)
-    bundle = _bundled(store, entries, repository)
+    bundle = bundle_of(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
         ignored = ignored_by_build(store, bundle.digest, repository.dockerfile)
         kept = ignored.kept(sorted([*entries, *outward], key=lambda entry: entry.steps))
-        bundle = _bundled(store, _listed_apart(list(kept), set(outward)), repository)
+        bundle = bundle_of(store, _listed_apart(list(kept), set(outward)), repository)
     return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
 
 
@@ -254,13 +255,6 @@ def _listed_apart(entries: list[Entry], outward: set[Entry]) -> list[Entry]:
     for link in filter(outward.__contains__, entries):
         links[link.steps[:-1]].append((link.steps[-1], link.to))
     return [replace(one, links=tuple(links.get(one.steps, ()))) for one in entries if one not in outward]
-
-
-def _bundled(store: Store, entries: list[Entry], origin: Repository) -> Bundle:
-    names = tuple(store.add(chunk) for chunk in pieces(entry.line() for entry in entries))
-    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
-    store.add(bundle.document())
-    return bundle
 
 
 def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:

@@ -10,6 +10,7 @@ from django.conf import settings
 
 from deployments.models import Allocation
 from node.selectors import local_node
+from workers.storage.dataset.copies import store_for
 from workers.storage.files.fetching import obtain, source_of
 from workers.storage.files.store import Store
 
@@ -21,7 +22,11 @@ def chunks_for(
     allocation: Allocation, digest: str, chunks: Iterable[str], stopped: Callable[[], bool]
 ) -> Iterator[bytes]:
     """Yield these chunks of a bundle that the allocation mounts."""
-    store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, local_node().identity.did)
+    store: Store
+    if any(file.digest == digest for file in allocation.workload.datasets):
+        store = store_for(allocation, digest)
+    else:
+        store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, local_node().identity.did)
     source = source_of(allocation)
     for chunk in chunks:
         read = partial(store.read, chunk)

@@ -8,7 +8,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -34,13 +34,23 @@ class Hello(NamedTuple):
     seed: str
 
 
+class Link(Protocol):
+    """The part of a `Terminal` that an end uses."""
+
+    def read(self) -> tuple[str, bytes] | None: ...
+
+    def write(self, data: bytes) -> None: ...
+
+    def close_input(self) -> None: ...
+
+
 _adapter: Callable[[Any], TypeAdapter[Any]] = functools.cache(TypeAdapter)
 
 
 class End:
     """The program on the node `name`. While a call waits for it, it calls `waiting`, which may raise."""
 
-    def __init__(self, terminal: Terminal, name: str, waiting: Callable[[], None]) -> None:
+    def __init__(self, terminal: Link, name: str, waiting: Callable[[], None]) -> None:
         self.name, self.received = name, 0
         self._terminal, self._waiting = terminal, waiting
         self._buffer, self._stderr = bytearray(), b""

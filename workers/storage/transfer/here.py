@@ -12,7 +12,7 @@ from django.conf import settings
 from docker.types import Mount
 
 from deployments.outside import Command, Terminal
-from deployments.rules.browsing import SEED
+from deployments.rules.browsing import COPYING, SEED
 from node.models import Volume
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
@@ -25,17 +25,18 @@ MODULES: Final = (
     "browse.tree",
     *(f"transfer.{name}" for name in ("frames", "listing", "content", "writer", "program")),
 )
+WRITING: Final = ("receive", "upload")
 
 
 def end_in(volume: Volume, command: Command) -> Terminal:
-    """Send or receive a volume."""
+    """Send or receive a volume, or a folder of it."""
     folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
     seed = seed_of(folder)
-    if command.argv == (SEED,):
+    if command.argv == (SEED,) and command.files in COPYING:
         return Files(request(command, record=str(seed)), ("-c", program_text(MODULES)))
     told: dict[str, object] = {"seed": _digest(seed)}
     folders = {"root": folder}
-    if command.files == "receive":
+    if command.files in WRITING:
         told |= {"room": room_of(volume, made(folder).parent), "counted": volume.used_bytes}
         if volume.becomes and (base := folder.with_name(volume.becomes)).is_dir():
             folders["base"] = base
@@ -46,7 +47,7 @@ def program_on(
     folders: Mapping[str, Path], command: Command, told: Mapping[str, object], *, as_root: bool = True
 ) -> Terminal:
     """Start the program on its `root` and `base`. For files of other users, a site without root needs the engine."""
-    text, receives = program_text(MODULES), command.files == "receive"
+    text, receives = program_text(MODULES), command.files in WRITING
     if not as_root or os.geteuid() == 0 or not ENGINE.availability().available:
         return Files(
             request(command, **told, **{name: str(path) for name, path in folders.items()}), ("-c", text)

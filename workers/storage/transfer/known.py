@@ -33,9 +33,9 @@ class Known:
             :KEY_BYTES
         ]
 
-    def has(self, source: Entry, stamp: str) -> bool:
-        """Say whether a file equals its copy with this stamp."""
-        if known := (key := self._key(source, stamp)) in self._before:
+    def has(self, source: Entry, copy: Entry) -> bool:
+        """Say whether a file equals its copy."""
+        if known := (key := self._key(source, copy.stamp)) in self._before:
             self._now.add(key)
         return known
 
@@ -51,3 +51,17 @@ class Known:
         """After a whole pass, forget the pairs that it has not met."""
         self._before, self._now = self._now, set()
         self._whole = self._path.write_bytes(b"".join(self._before))
+
+
+class SameTimes:
+    """Takes files of the same size and time for equal, as rsync does. A copy gets its time only when it is whole."""
+
+    def has(self, source: Entry, copy: Entry) -> bool:
+        """Say whether a file equals its copy."""
+        return (source.size, source.mtime_ns) == (copy.size, copy.mtime_ns)
+
+    def add(self, pairs: list[tuple[Entry, str]]) -> None:
+        """Note nothing: the times say it."""
+
+    def prune(self) -> None:
+        """Forget nothing."""

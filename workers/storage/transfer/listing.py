@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
-from workers.storage.browse.tree import FOLDER, MODE_BITS, Fault, shown
+from workers.storage.browse.tree import FOLDER, MODE_BITS, PIN, Fault, shown
 
 # Files are compared and sent in pieces, and of a piece only the blocks that differ. A block is a database's page.
 PIECE_BYTES: Final = 1 << 20
@@ -102,7 +102,13 @@ def pinned(folder: int, name: bytes, kind: str) -> Iterator[str]:
 
     A workload may put a link or a device in its place at any time, and root must never open one.
     """
-    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
+    if not PIN:  # a person's own computer, where nothing else works on the files
+        if KINDS.get(stat.S_IFMT(os.lstat(name, dir_fd=folder).st_mode)) != kind:
+            raise FileNotFoundError(errno.ENOENT, f"it is no {kind}", name)
+        os.fchdir(folder)
+        yield os.fsdecode(name)
+        return
+    handle = os.open(name, PIN | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     try:
         if KINDS.get(stat.S_IFMT(os.fstat(handle).st_mode)) != kind:
             raise FileNotFoundError(errno.ENOENT, f"it is no {kind}", name)

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from workers.storage.transfer.content import sums_bytes
 from workers.storage.transfer.ends import End
-from workers.storage.transfer.known import Known
+from workers.storage.transfer.known import Known, SameTimes
 from workers.storage.transfer.listing import (
     KINDS,
     PATH_MAX,
@@ -28,6 +28,8 @@ BATCH_BYTES: Final = 8 << 20
 BATCH_STEPS: Final = 1_500
 BATCH_CHARS: Final = 1 << 20
 LEFT_OUT: Final = {"other": "sockets and devices", "mode": "setuid and setgid bits of files"}
+# The entries of one path at the source and at the target.
+Pair = tuple[Entry | None, Entry | None]
 
 
 class Piece(NamedTuple):
@@ -53,6 +55,7 @@ class Tally:
 
     total_bytes: int = 0
     read_bytes: int = 0
+    skipped_bytes: int = 0  # of the files that were known to be equal
     sent_bytes: int = 0
     unsteady: bool = False
     left_out: Counter[str] = field(default_factory=Counter)
@@ -64,7 +67,9 @@ class Pass:
     `turned` may give the entries of the source other owners and modes.
     """
 
-    def __init__(self, source: End, target: End, known: Known, advanced: Callable[[int], None]) -> None:
+    def __init__(
+        self, source: End, target: End, known: Known | SameTimes, advanced: Callable[[int], None]
+    ) -> None:
         self._source, self._target, self._known, self._advanced = source, target, known, advanced
         # Two nodes without root and without an engine run everything as their own user.
         self._owners = source.hello.root or target.hello.root
@@ -83,7 +88,7 @@ class Pass:
         self._target.ask(type(None), "begin", False)
         self._source.answer(type(None))
         removed = "\0"
-        for here, there in _paired(self._wanted(), _listed(self._target)):
+        for here, there in self._pairs():
             if there and there.path.startswith(removed):
                 there = None  # noqa: PLW2901
             if there and not (here and (here.kind, here.to) == (there.kind, there.to)):
@@ -96,6 +101,9 @@ class Pass:
         if flush:
             self._target.ask(type(None), "flush")
         return self.tally
+
+    def _pairs(self) -> Iterator[Pair]:
+        return _paired(self._wanted(), _listed(self._target))
 
     def _wanted(self) -> Iterator[Entry]:
         for entry in map(self.turned, _listed(self._source)):
@@ -112,8 +120,10 @@ class Pass:
             self._add(("make", *here[:8]), here)
         if here.kind == "hard":
             return
-        unknown = here.kind == "file" and not (there and self._known.has(here, there.stamp))
-        if unknown:
+        unknown = here.kind == "file" and not (there and self._known.has(here, there))
+        if not unknown:
+            self.tally.skipped_bytes += here.size
+        else:
             if here.size != (there.size if there else 0):
                 self._add(("resize", here.path, here.size), here)
             for piece in _pieces(here, there):
@@ -220,7 +230,7 @@ def _possible(entry: Entry) -> bool:
     )
 
 
-def _paired(source: Iterator[Entry], target: Iterator[Entry]) -> Iterator[tuple[Entry | None, Entry | None]]:
+def _paired(source: Iterator[Entry], target: Iterator[Entry]) -> Iterator[Pair]:
     """Yield the entries of both ends by path."""
     here, there = next(source, None), next(target, None)
     while here or there:

@@ -1,9 +1,10 @@
 """The program at each end of a transfer. It answers one frame after the other, until its input ends.
 
 Like `workers.storage.browse.program` it uses only the standard library, and may run as root in a container. Its
-argument is a JSON document. The `act` is send or receive, and `root` is the volume. A receiver has `room` and
-`counted`, as `writer.Room` explains, and may have the volume that it replaces as its `base`. `seed` is the hash of the
-record of the files with which the volume began. With `record` in place of `root`, the program works on that record.
+argument is a JSON document. The `act` is send or receive, and `root` is the volume; download and upload do the same
+with the folder in `words`. A receiver has `room` and `counted`, as `writer.Room` explains, and may have the volume
+that it replaces as its `base`. `seed` is the hash of the record of the files with which the volume began. With
+`record` in place of `root`, the program works on that record.
 
 A request is a list: the name of a method below, and its arguments. An answer is {"is": ..} or {"error": ..}.
 """
@@ -16,14 +17,17 @@ import io
 import itertools
 import json
 import os
+import posixpath
+import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from workers.storage.browse.tree import FOLDER, NS, Fault
+from workers.storage.browse.tree import FOLDER, NS, Fault, Tree
 from workers.storage.transfer.content import digest_of, piece_of, runs_of, sums_bytes, sums_of
 from workers.storage.transfer.frames import ALIVE, BYTES_MAX, Frame, frame, frame_from
 from workers.storage.transfer.listing import (
@@ -36,8 +40,9 @@ from workers.storage.transfer.listing import (
     stamp_of,
     steps_of,
     unless_gone,
+    walk,
 )
-from workers.storage.transfer.writer import Writer
+from workers.storage.transfer.writer import Room, Writer, used_in
 
 ALIVE_S: Final = 1.0
 LOOK_S: Final = 0.005
@@ -81,6 +86,11 @@ class Volume:
             self.flush(b"")
         self._entries, self._listed = entries(self._root, self._alive, settled_ns), hashlib.sha256()
         return None, b""
+
+    def total(self, _: bytes) -> Frame:
+        """Return the bytes of all files."""
+        found = (status for *_, status in walk(self._root, self._alive) if stat.S_ISREG(status.st_mode))
+        return sum(min(status.st_size, status.st_blocks * 512) // status.st_nlink for status in found), b""
 
     def page(self, _: bytes) -> Frame:
         """Return the next entries; none at the end."""
@@ -172,10 +182,9 @@ class Sender(Volume):
 class Receiver(Volume):
     """The target."""
 
-    def __init__(self, root: int, alive: Callable[[], None], document: dict[str, Any]) -> None:
+    def __init__(self, root: int, alive: Callable[[], None], room: Room, base: str = "") -> None:
         super().__init__(root, alive)
-        left, why = document["room"]
-        self._writer, self._base = Writer(root, alive, left, why, document["counted"]), document.get("base")
+        self._writer, self._base = Writer(root, alive, room), base
         # The program of the pass before may still be ending.
         until = time.monotonic() + ALIVE_S
         while time.monotonic() < until:
@@ -183,7 +192,7 @@ class Receiver(Volume):
                 fcntl.flock(root, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
             time.sleep(LOOK_S)
-        raise Fault("busy", "an earlier connection still writes to the copy")
+        raise Fault("busy", "another connection still writes to these files")
 
     def clone(self, _: bytes) -> Frame:
         """Begin with the files of the volume that the copy replaces, so that only what differs from them travels."""
@@ -261,20 +270,41 @@ class Record:
 
 
 def _methods(document: dict[str, Any], out: Output) -> dict[str, Callable[..., Frame]]:
-    sends = document["act"] == "send"
+    act = document["act"]
     if "record" in document:
         record = Record(Path(document["record"]))
-        return {"recall": record.recall} if sends else {"note": record.note}
-    root = os.open(document["root"], FOLDER)
-    end: Volume
-    own: dict[str, Callable[..., Frame]]
-    if sends:
-        end = Sender(root, out.alive)
-        own = {"read": end.read}
-    else:
-        end = Receiver(root, out.alive, document)
-        own = {"clone": end.clone, "sums": end.sums, "change": end.change}
-    return {"begin": end.begin, "page": end.page, "again": end.again, "flush": end.flush, **own}
+        return {"recall": record.recall} if act == "send" else {"note": record.note}
+    root = whole = os.open(document["root"], FOLDER)
+    if act in ("upload", "download"):
+        root = _folder_in(Tree(whole), document["words"][0], makes=act == "upload")
+    if act in ("send", "download"):
+        return methods_of(Sender(root, out.alive))
+    left, why = document["room"]
+    room = Room(left, why, document["counted"], partial(used_in, whole, out.alive))
+    return methods_of(Receiver(root, out.alive, room, document.get("base", "")))
+
+
+def methods_of(end: Sender | Receiver) -> dict[str, Callable[..., Frame]]:
+    """Return what the other side may ask of an end."""
+    own = ("read",) if isinstance(end, Sender) else ("clone", "sums", "change")
+    return {name: getattr(end, name) for name in ("begin", "total", "page", "again", "flush", *own)}
+
+
+def _folder_in(tree: Tree, path: str, *, makes: bool) -> int:
+    """Open a folder of the volume. A new one gets the owner and the mode of the one above it."""
+    if makes and (above_it := posixpath.dirname(path.rstrip("/"))).strip("/"):
+        os.close(_folder_in(tree, above_it, makes=True))
+    place = tree.find(path) if makes else tree.existing(path)
+    if place.kind not in ("", "folder"):
+        raise Fault("not_found", f"{path} is no folder")
+    if place.status is None:
+        os.mkdir(place.name, 0o700, dir_fd=place.folder)
+    handle, above = os.open(place.name, FOLDER, dir_fd=place.folder), os.fstat(place.folder)
+    if place.status is None:
+        os.fchmod(handle, stat.S_IMODE(above.st_mode))
+        with suppress(PermissionError):
+            os.fchown(handle, above.st_uid, above.st_gid)
+    return handle
 
 
 def _read(size: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Changes the files of a half-made copy. It trusts nothing that it is told: another site may be telling it."""
+"""Changes the files at the target of a transfer. It trusts nothing that it is told: another site may be telling it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from workers.storage.browse.tree import FOLDER, Fault
+from workers.storage.browse.tree import FOLDER, PIN, Fault
 from workers.storage.transfer.content import digest_of, piece_of
 from workers.storage.transfer.listing import (
     PIECE_BYTES,
@@ -46,16 +46,16 @@ class Room:
             raise Fault("no_room", f"the copy does not fit: {self._why}")
 
 
+def used_in(root: int, alive: Callable[[], None]) -> int:
+    """Return what the files below a folder count for its room."""
+    return sum({status.st_ino: _taken(status) for *_, status in walk(root, alive)}.values())
+
+
 class Writer:
     """Works on one name after the other. A folder keeps its times and its mode, whatever happens in it."""
 
-    def __init__(self, root: int, alive: Callable[[], None], left: int, why: str, counted: int) -> None:
-        self._root, self._alive = root, alive
-        self._room = Room(left, why, counted, self._used)
-
-    def _used(self) -> int:
-        found = {status.st_ino: _taken(status) for *_, status in walk(self._root, self._alive)}
-        return sum(found.values())
+    def __init__(self, root: int, alive: Callable[[], None], room: Room) -> None:
+        self._root, self._alive, self._room = root, alive, room
 
     @contextmanager
     def _at(self, path: str) -> Iterator[tuple[int, bytes]]:
@@ -167,8 +167,8 @@ def _attributes(path: str, entry: Entry, owners: bool) -> str:
             raise Fault("owners", text) from None
     if entry.kind != "link":
         Path(path).chmod(mode_kept(entry.kind, entry.mode))
-    os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns))
-    return stamp_of(Path(path).stat())
+    os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns), follow_symlinks=bool(PIN))
+    return stamp_of(Path(path).stat(follow_symlinks=bool(PIN)))
 
 
 def _status(folder: int, name: bytes) -> os.stat_result:

@@ -23,7 +23,7 @@ from typing import Any
 import psutil
 
 from deployments.rules.host_paths import means_engine
-from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
 from node.workers.stopping import leave_if_stopping, pause
@@ -113,7 +113,7 @@ def found_folders(home: Path) -> set[tuple[str, str]]:
         found |= {
             (owner.name, entry.name)
             for entry in _entries(Path(owner.path))
-            if NAME.fullmatch(entry.name) or entry.name in (FILES_VOLUME, CACHES_VOLUME)
+            if NAME.fullmatch(entry.name) or entry.name in MANAGED_VOLUMES
         }
     return found
 

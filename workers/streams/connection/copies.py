@@ -153,8 +153,8 @@ class Way:
         return copy.key in self.port.failed_at, copy.name != self.preferred, drawn
 
 
-async def connect_to(instance: str, port: int, factory: Factory) -> Connected:
-    """Connect a protocol to a port of one instance; Unopened says why that is not possible."""
+async def connect_to(instance: str, port: int, factory: Factory, host: str = "") -> Connected:
+    """Connect a protocol to a port of one instance, or from it to `host`; Unopened says why that is not possible."""
     if OUTSIDE.connections is None:
         raise Unopened("open_unavailable", "this process cannot connect to allocations")
-    return await OUTSIDE.connections.open(instance, port, factory)
+    return await OUTSIDE.connections.open(instance, port, factory, host)

@@ -19,11 +19,40 @@ async def connect_here(
     executor: Executor,
     execution: Execution,
     port: int,
+    host: str,
     factory: Callable[[], asyncio.Protocol],
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-    """Connect to `port` at the container's address; Unopened says why that is not possible."""
+    """Connect to `port` at the container's address, or from it to `host`; Unopened says why that is not possible."""
+    if host:
+        link = await _dialled(allocation, executor, execution, host, port)
+    else:
+        link = await _reached(allocation, executor, execution, port)
     try:
-        link = await _connected(executor, execution, port)
+        return await asyncio.get_running_loop().create_connection(factory, sock=link)
+    except BaseException:
+        link.close()
+        raise
+
+
+async def _dialled(
+    allocation: Allocation, executor: Executor, execution: Execution, host: str, port: int
+) -> socket.socket:
+    if allocation.executor != "docker":
+        raise Unopened("no_network", f"{allocation} is no container, so nothing can connect from inside it")
+    try:
+        return await asyncio.to_thread(
+            executor.dial, execution.execution_id, host, port, NUMBERS.open_timeout_s
+        )
+    except (ExecutorError, OSError) as fault:
+        why = fault.detail if isinstance(fault, ExecutorError) else fault.strerror
+        raise Unopened("no_answer", f"{allocation} cannot reach port {port} of {host}: {why}") from None
+
+
+async def _reached(
+    allocation: Allocation, executor: Executor, execution: Execution, port: int
+) -> socket.socket:
+    try:
+        return await _connected(executor, execution, port)
     except NotAnAllocation:
         text = f"{allocation} has no network of its own on this node, so its ports cannot be reached"
         raise Unopened("no_network", text) from None
@@ -38,11 +67,6 @@ async def connect_here(
     except OSError as fault:  # also TimeoutError
         why = fault.strerror or f"no answer within {NUMBERS.open_timeout_s:g} s"
         raise Unopened("no_answer", f"port {port} of {allocation} does not answer: {why}") from None
-    try:
-        return await asyncio.get_running_loop().create_connection(factory, sock=link)
-    except BaseException:
-        link.close()
-        raise
 
 
 async def _connected(executor: Executor, execution: Execution, port: int) -> socket.socket:

@@ -16,11 +16,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import OPEN_SINCE, PIECE_BYTES
 from deployments.models import Allocation
 from deployments.outside import Unopened
-from deployments.remote.services.routing import route_to_allocation, site_of
-from node.models import Peer
+from deployments.remote.services.routing import route_to_allocation
+from deployments.rules.browsing import SSH_SINCE
 from workers.streams.connection.socket import SocketCarrier
 from workers.streams.connection.threads import in_thread
 from workers.streams.connection.transport import carried
+from workers.streams.remote_terminal import demand_release
 from workers.transport.sockets import SiteSocket
 
 PATH = "/ws/site/port/"
@@ -37,15 +38,15 @@ class Way:
     until: float
 
 
-_ways: dict[tuple[str, int], Way] = {}
+_ways: dict[tuple[str, int, str], Way] = {}
 _turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 
 
 async def connect_at_site(
-    allocation: Allocation, port: int, factory: Callable[[], asyncio.Protocol]
+    allocation: Allocation, port: int, host: str, factory: Callable[[], asyncio.Protocol]
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
     """Connect to `port` of an allocation on another site; Unopened says why that is not possible."""
-    key = (allocation.pk, port)
+    key = (allocation.pk, port, host)
     kept = _ways.get(key)
     if kept is not None and kept.until > time.monotonic():
         try:
@@ -55,13 +56,13 @@ async def connect_at_site(
             if fault.code not in ("ticket_spent", "unreachable"):
                 raise
     _ways.pop(key, None)
-    way = await _way_anew(allocation, port)
+    way = await _way_anew(allocation, port, host)
     return await _connected(way, factory)
 
 
-async def _way_anew(allocation: Allocation, port: int) -> Way:
+async def _way_anew(allocation: Allocation, port: int, host: str) -> Way:
     """Get a ticket. A node is asked for one at a time: a silent one would else hold the threads of all connections."""
-    key, turn = (allocation.pk, port), _turns.setdefault(allocation.node_id, asyncio.Lock())
+    key, turn = (allocation.pk, port, host), _turns.setdefault(allocation.node_id, asyncio.Lock())
     try:
         await asyncio.wait_for(turn.acquire(), NUMBERS.open_timeout_s)
     except TimeoutError:
@@ -69,7 +70,7 @@ async def _way_anew(allocation: Allocation, port: int) -> Way:
     try:
         if key in _ways:
             return _ways[key]
-        way = await in_thread(lambda: _ask(allocation, port))
+        way = await in_thread(lambda: _ask(allocation, port, host))
         while len(_ways) >= TICKETS_MAX:
             _ways.pop(next(iter(_ways)))
         _ways[key] = way
@@ -78,14 +79,11 @@ async def _way_anew(allocation: Allocation, port: int) -> Way:
         turn.release()
 
 
-def _ask(allocation: Allocation, port: int) -> Way:
+def _ask(allocation: Allocation, port: int, host: str) -> Way:
     """Ask the other site for a ticket."""
+    demand_release(allocation.node.site, SSH_SINCE if host else OPEN_SINCE, "connection")
     try:
-        peer = Peer.objects.filter(did=site_of(allocation)).first()
-        if peer is not None and not peer.reaches(OPEN_SINCE):
-            text = f"{peer} runs release {peer.version or 'unknown'}, and its ports can be reached from {OPEN_SINCE} on"
-            raise Unopened("older_release", text)
-        answer = route_to_allocation(allocation, "open", {"Port": port})
+        answer = route_to_allocation(allocation, "open", {"Port": port} | ({"Host": host} if host else {}))
     except Refusal as refusal:
         raise Unopened.of(refusal) from refusal
     lifetime_s = float(answer.payload.get("LifetimeS") or 0)

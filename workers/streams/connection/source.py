@@ -27,13 +27,13 @@ Connected = tuple[asyncio.Transport, asyncio.Protocol]
 class AllocationConnections:
     """The `ConnectionSource` of this site."""
 
-    async def open(self, allocation_id: str, port: int, factory: Factory) -> Connected:
+    async def open(self, allocation_id: str, port: int, factory: Factory, host: str = "") -> Connected:
         """Connect to a port of the allocation; see `deployments.outside.ConnectionSource`."""
         connect = await in_thread(lambda: _way(allocation_id))
-        return await connect(port, factory)
+        return await connect(port, host, factory)
 
 
-def _way(allocation_id: str) -> Callable[[int, Factory], Awaitable[Connected]]:
+def _way(allocation_id: str) -> Callable[[int, str, Factory], Awaitable[Connected]]:
     """Return the function that connects to the allocation; Unopened if it cannot be reached.
 
     The engine tells the address each time: after a restart another container may have the former one.
@@ -57,9 +57,9 @@ def _way(allocation_id: str) -> Callable[[int, Factory], Awaitable[Connected]]:
     return partial(connect_here, allocation, executor, found)
 
 
-async def _connect_at_node(allocation: Allocation, port: int, factory: Factory) -> Connected:
+async def _connect_at_node(allocation: Allocation, port: int, host: str, factory: Factory) -> Connected:
     try:
-        channel = await in_thread(lambda: open_stream(allocation.node, Port(allocation.pk, port)))
+        channel = await in_thread(lambda: open_stream(allocation.node, Port(allocation.pk, port, host)))
     except Refusal as refusal:
         raise Unopened.of(refusal) from None
     protocol = factory()

@@ -15,6 +15,7 @@ from deployments.billing.cost.rules.spans import OPEN, second
 from deployments.billing.cost.rules.terms import SECONDS
 from deployments.billing.cost.services.charges import closed_until
 from deployments.models import Charge, Deployment
+from deployments.spec.formats.bundle import COPIES_VOLUME
 from node.capability.rules.money import Money
 from node.machine.rules.quantities import GIB
 from node.models import Volume
@@ -48,6 +49,7 @@ def _place(charge: Charge) -> tuple[str, bool, str, str]:
 def _priced() -> Iterator[Charge]:
     """Yield a charge without a time for each volume that is stored for or on another site at a price."""
     rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
+    rows = rows.exclude(name=COPIES_VOLUME)  # the provider deletes these when it needs their room
     rate_on = functools.cache(_rate_on)
     for row in rows.filter(missing_at=None, incoming_at=None).select_related("node", "owner"):
         given = not row.node.site

@@ -18,6 +18,7 @@ from deployments.spec.ensemble.model import (
     IMAGE,
     KEEP,
     LIMIT,
+    PUBLIC_EGRESS,
     AllocationSpec,
     Ensemble,
     NodeSpec,
@@ -26,6 +27,7 @@ from deployments.spec.ensemble.model import (
 from deployments.spec.ensemble.secrets import secrets_of
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
 from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
+from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
 from node.machine.rules.engines import LINKS, SUBPATHS
@@ -60,6 +62,7 @@ GROUP = "group"
 MOUNT_OPTIONS = "mount_options"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
+DATASETS, FETCH_IMAGE, EGRESS_INTERNET = "datasets", "fetch_image", "egress_internet"
 LATER_FEATURES: Final = MappingProxyType(
     FEATURES_SINCE
     | dict.fromkeys(
@@ -69,6 +72,7 @@ LATER_FEATURES: Final = MappingProxyType(
     | dict.fromkeys(
         (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
     )
+    | dict.fromkeys((DATASETS, FETCH_IMAGE, EGRESS_INTERNET), "0.4.0")
 )
 
 
@@ -203,7 +207,8 @@ class Requested:
         """Return the request for all nodes of an ensemble, or only for the nodes with these names."""
         nodes = ensemble.nodes if names is None else {name: ensemble.nodes[name] for name in names}
         across = len(ensemble.nodes) > 1 and (ensemble.spread_evenly or far_dependencies(ensemble))
-        common = frozenset({PRIVATE_NETWORK} if across else ()) | ({EGRESS} if ensemble.sealed else set())
+        common = frozenset({PRIVATE_NETWORK} if across else ()) | ({EGRESS} if ensemble.egress else set())
+        common |= {EGRESS_INTERNET} if ensemble.egress == PUBLIC_EGRESS else set()
         return cls(
             tuple(_requested(name, spec, ensemble, common) for name, spec in nodes.items()),
             frozenset(ensemble.exclude_peers),
@@ -339,6 +344,10 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield CONTAINER_OPTIONS
         if item.workload.bundles:
             yield BUNDLES
+        if item.workload.datasets:
+            yield DATASETS
+        if item.workload.image == FETCH:
+            yield FETCH_IMAGE
         if item.workload.downloads:
             yield DOWNLOADS
         if item.workload.build_secrets:

@@ -1,4 +1,4 @@
-"""Files that are put into a workload before it starts: texts, secrets, uploads and downloads."""
+"""Files that are put into a workload before it starts: texts, secrets, uploads, downloads and datasets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from deployments.spec.ensemble.names import SECRET
 from deployments.spec.formats.entries import ID_MAX, TIME, is_digest
 
 # Members that the translator and the command line write.
-FILES, BUNDLE, MODIFIED = "files", "bundle", "modified"
+FILES, BUNDLE, DATASET, MODIFIED = "files", "bundle", "dataset", "modified"
 CHECKSUMS: Final = "sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}"
 SECRET_NAME: Final = Rule(SECRET, "such as DB_PASSWORD or lab/vision/DB_PASSWORD", "is no name of a secret")
 _PATH: Final = Rule(
@@ -29,6 +29,7 @@ _CHECKSUM: Final = forms.text(
 )
 _EXCLUDED: Final = {
     BUNDLE: ("content", "base64", "mode", "url"),
+    DATASET: (BUNDLE, "url", "secret", "content", "base64", "mode", "uid", "gid", MODIFIED),
     "url": ("content", "base64", "mode", "secret"),
     "secret": ("content", "base64"),
     "uid": (BUNDLE, "url"),
@@ -39,7 +40,7 @@ _EXCLUDED: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class File(Record):
-    """One file or folder. Its content is that of `bundle`, `url`, `secret`, `base64` or `content`."""
+    """One file or folder. Its content is that of `dataset`, `bundle`, `url`, `secret`, `base64` or `content`."""
 
     WHAT, REQUIRED = "a file", ("path",)
 
@@ -60,6 +61,16 @@ class File(Record):
         forms.text(Rule(is_digest, "deploy a compose file with the folder beside it", "is no digest")),
         "the digest of an uploaded file or folder",
     )
+    dataset: str = member(
+        forms.text(
+            Rule(r"[^\0\n@]{1,300}(@[0-9]{1,9})?", "such as scans or ada/scans@2", "is no name of a dataset")
+        ),
+        "a published volume, read-only: NAME, or NAME@VERSION",
+    )
+    digest: str = member(
+        forms.text(Rule(is_digest, "leave it out", "is no digest")),
+        "that of the dataset's version; the site adds it",
+    )
     secret: str = member(forms.text(SECRET_NAME), "the name of a secret, whose value is the content")
     url: str = member(forms.text(), "the web address from which the node downloads it, read-only")
     checksum: str = member(forms.text(), "that of the file at `url`: sha256:.. or sha512:..")
@@ -70,14 +81,20 @@ class File(Record):
     @property
     def is_inline(self) -> bool:
         """Whether the ensemble has its content. The others are mounted, or copied in parts."""
-        return not (self.bundle or self.url)
+        return not (self.bundle or self.url or self.dataset)
 
     def checked(self, written: Fields) -> Self:
         """Report members that exclude each other, and drop those that do not count."""
-        source = next((key for key in (BUNDLE, "url", "secret") if getattr(self, key)), "")
+        source = next((key for key in (DATASET, BUNDLE, "url", "secret") if getattr(self, key)), "")
         for chosen in (key for key in (source, "uid", "gid", MODIFIED) if key and getattr(self, key)):
             for key in (key for key in _EXCLUDED[chosen] if written.find(key) is not None):
                 written.error(key, f"`{key}` and `{chosen}` exclude each other", "leave one of them out")
+        if self.dataset:
+            if not self.read_only:
+                written.error("read_only", "nobody can write to a dataset", "mount a volume beside it")
+            return replace(self, checksum="")
+        if self.digest:
+            written.error("digest", "only a dataset has a `digest`", "leave it out")
         if self.bundle:
             return replace(self, secret="", checksum="")
         if self.base64 and not _is_base64(self.base64):

@@ -312,6 +312,11 @@ class Workload(Record):
         ]
 
     @property
+    def datasets(self) -> list[File]:
+        """Its mounts of datasets."""
+        return [file for file in self.files if file.dataset]
+
+    @property
     def build_secrets(self) -> tuple[BuildSecret, ...]:
         """The secrets of its build."""
         return self.build.secrets if self.build else ()

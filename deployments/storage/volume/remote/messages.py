@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from pydantic import ConfigDict, Field
 
-from deployments.rules.browsing import PATH_MAX, CopyWork, FileWork
+from deployments.rules.browsing import PATH_MAX, CopyWork, FileWork, SyncWork
 from node.actors.rules.message import Message
 
 LIST: Final = "/dms/deployment/volume/list"
@@ -61,7 +61,7 @@ class StoredList(Message):
 class StoredFilesRequest(StoredName):
     """Work on the files of a volume."""
 
-    files: FileWork | CopyWork = Field(alias="Files")
+    files: FileWork | CopyWork | SyncWork = Field(alias="Files")
     command: list[Annotated[str, Field(max_length=PATH_MAX)]] = Field(
         alias="Command",
         min_length=1,

@@ -15,7 +15,7 @@ from capabilities.selectors import site_context, site_identity
 from capabilities.services import authorize
 from deployments.models import Deployment
 from deployments.spec.ensemble.model import Ensemble, VolumeSpec
-from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME
+from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.remote.messages import FILES
 from node.models import Node, Peer, Volume
 from node.volume.people import PEOPLE_SINCE, folder_name, name_parts, name_with_key, person_key
@@ -27,7 +27,7 @@ MISSING = "volume_missing"
 def stored_for(site: Identity) -> QuerySet[Volume]:
     """Return the volumes that this site's nodes have for another site, without uploaded files and caches."""
     rows = Volume.objects.filter(owner=site, node__site="", delete_wanted=False)
-    return rows.exclude(name__in=(FILES_VOLUME, CACHES_VOLUME)).select_related("node")
+    return rows.exclude(name__in=MANAGED_VOLUMES).select_related("node")
 
 
 def stored_refused(site: Identity, volume_id: int) -> Refusal | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import product
 
 import pytest
 from hypothesis import given, settings
@@ -117,3 +118,37 @@ def test_a_task_that_keeps_losing_its_machine_fails_at_last() -> None:
 def test_the_pause_doubles_up_to_ten_minutes() -> None:
     assert [pause_s(10, failures) for failures in (1, 2, 3, 100)] == [10, 20, 40, 600]
     assert pause_s(3600, 3) == 3600
+
+
+VALUES = st.lists(st.text(st.characters(exclude_categories=("Cs", "Cc")), max_size=5), min_size=1, max_size=4)
+
+
+@settings(max_examples=examples(300))
+@given(st.dictionaries(st.from_regex("[a-c]{1,3}", fullmatch=True), VALUES, min_size=1, max_size=3))
+def test_a_grid_has_each_combination_once_in_the_order_of_nested_loops(axes):
+    quoted = {name: (value.replace('"', '""') for value in values) for name, values in axes.items()}
+    tasks = Tasks.parse("", None, [name + '="' + '","'.join(values) + '"' for name, values in quoted.items()])
+    expected = [dict(zip(axes, one, strict=True)) for one in product(*axes.values())]
+    assert [tasks.grid.values(index) for index in tasks.lines] == expected
+
+
+@settings(max_examples=examples(300))
+@given(st.lists(st.text('A=,"\n\0 1'), max_size=3), st.sampled_from(["", "0", "99", "%2"]))
+def test_any_text_is_a_grid_or_is_refused(axes, indices):
+    with suppress(Refusal):
+        assert Tasks.parse(indices, None, axes).lines
+
+
+@pytest.mark.parametrize(
+    ("axes", "words"),
+    [
+        (["1A=2"], "name of a variable"),
+        (["A=1", "A=2"], "twice"),
+        (["A="], "no values"),
+        (["DMS_ARRAY_INDEX=1"], "site's own"),
+        ([f"{name}={'1,' * 99}1" for name in "ABCDEFGH"], "at most"),
+    ],
+)
+def test_a_wrong_grid_says_what_is_wrong(axes, words):
+    with pytest.raises(Refusal, match=words):
+        Tasks.parse("", None, axes)

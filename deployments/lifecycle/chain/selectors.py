@@ -1,0 +1,49 @@
+"""Queries for work that waits for other work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from django.db.models import Q, QuerySet
+from django.db.models.functions import Coalesce
+
+from deployments.models import Array, Deployment, Wait
+from deployments.rules.states import PREPARING, UNFINISHED, ArrayState, Desired
+
+Job = Deployment | Array
+
+
+def open_waits() -> QuerySet[Wait]:
+    """Return the waits, met or not, of the deployments and arrays that still wait."""
+    return Wait.objects.filter(
+        Q(deployment__awaits=True, deployment__status=PREPARING, deployment__desired=Desired.RUN)
+        | Q(array__awaits=True, array__state=ArrayState.RUNNING, array__stopping=False)
+    )
+
+
+def waits_of(key: str) -> QuerySet[Wait]:
+    """Return the waits of the deployment or array with this id; none if it no longer waits."""
+    return open_waits().filter(Q(deployment=key) | Q(array=key))
+
+
+def job_of(key: str) -> Job | None:
+    """Return the deployment or the array with this id."""
+    deployments, arrays = (model.objects.select_related("owner", "team") for model in (Deployment, Array))
+    return deployments.filter(pk=key).first() or arrays.filter(pk=key).first()
+
+
+def waiters_due() -> set[str]:
+    """Return the ids of those that wait for something that has ended, or only for room in their quota."""
+    waits = open_waits().annotate(waiter=Coalesce("deployment", "array"))
+    unmet = waits.filter(met=False)
+    ended = unmet.exclude(after__in=Deployment.objects.filter(status__in=UNFINISHED).values("pk")).exclude(
+        after__in=Array.objects.filter(state=ArrayState.RUNNING).values("pk")
+    )
+    due = Q(pk__in=ended.values("pk")) | ~Q(waiter__in=unmet.values("waiter"))
+    return set(waits.filter(due).values_list("waiter", flat=True))
+
+
+def waiting_reason(waits: Iterable[Wait]) -> str:
+    """Return the reason of work that has these waits; empty if all are met."""
+    unmet = ", and ".join(str(wait) for wait in waits if not wait.met)
+    return unmet and f"it waits until {unmet}"

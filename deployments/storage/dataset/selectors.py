@@ -1,0 +1,167 @@
+"""Who may mount which dataset, and which machines have it. Every right is that to a row, never that to a digest."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from uuid import UUID
+
+from django.db.models import Q, QuerySet
+
+from capabilities.models import Identity
+from capabilities.people.naming import called
+from capabilities.people.services import team_ids
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import sees_all
+from deployments.models import Allocation, Dataset, DatasetCopy, DatasetVersion
+from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.model import Workload
+from node.machine.rules.quantities import show_bytes
+from node.selectors import host_node
+
+State = DatasetVersion.State
+
+
+def mountable_by(identity: Identity) -> QuerySet[Dataset]:
+    """Return the datasets that an identity may mount. Another site is nobody of this one."""
+    shared = Q(for_site=True) | Q(team__in=team_ids(identity))
+    return Dataset.objects.filter(
+        Q(owner=identity) | (Q() if identity.kind == Identity.Kind.PEER else shared)
+    )
+
+
+def datasets_visible_to(identity: Identity) -> QuerySet[Dataset]:
+    """Return the datasets with versions that an identity may see: those that it may mount, or all."""
+    rows = Dataset.objects.all() if sees_all(identity) else mountable_by(identity)
+    listed = DatasetVersion.objects.exclude(state=State.WITHDRAWN).values("dataset")
+    return rows.filter(pk__in=listed).select_related("owner", "team__organisation")
+
+
+def versions_visible_to(identity: Identity) -> QuerySet[DatasetVersion]:
+    """Return their versions, the newest first."""
+    rows = DatasetVersion.objects.filter(dataset__in=datasets_visible_to(identity)).exclude(
+        state=State.WITHDRAWN
+    )
+    rows = rows.select_related("dataset__owner", "dataset__team__organisation")
+    return rows.order_by("dataset__name", "dataset", "-number")
+
+
+def dataset_get(rows: QuerySet[Dataset], identity: Identity, name: str) -> Dataset:
+    """Return the one of these datasets that `NAME` or `OWNER/NAME` means."""
+    if (found := called(rows, identity, name, what="datasets").first()) is None:
+        raise _unavailable(name)
+    return found
+
+
+def _unavailable(name: str) -> Refusal:
+    text = f"the dataset {name} does not exist, is withdrawn, or is not published to you"
+    return Refusal(
+        "dataset_missing", text, status=404, hint=f"{DMS} volume datasets lists those that you may mount"
+    )
+
+
+def _ready_for(owner: Identity) -> QuerySet[DatasetVersion]:
+    return DatasetVersion.objects.filter(dataset__in=mountable_by(owner), state=State.READY)
+
+
+def mounts_in(specs: Iterable[AllocationSpec]) -> Iterator[File]:
+    """Yield the mounts of datasets."""
+    return (file for spec in specs for file in spec.workload.datasets)
+
+
+def _digest_of(owner: Identity, file: File) -> str:
+    """Return the digest that a mount has, or that its name means now."""
+    if file.digest or not file.dataset:
+        return file.digest
+    name, _, number = file.dataset.partition("@")
+    ready = _ready_for(owner)
+    dataset = dataset_get(Dataset.objects.filter(pk__in=ready.values("dataset")), owner, name)
+    versions = ready.filter(Q(number=number) if number else Q(), dataset=dataset)
+    if (version := versions.order_by("-number").first()) is None:
+        raise _unavailable(file.dataset)
+    return version.digest
+
+
+def with_datasets(owner: Identity, ensemble: Ensemble) -> Ensemble:
+    """Return the ensemble with the digest of each dataset, so that it keeps these versions."""
+
+    def pinned(spec: AllocationSpec) -> AllocationSpec:
+        files = (replace(file, digest=_digest_of(owner, file)) for file in spec.workload.files)
+        return replace(spec, workload=replace(spec.workload, files=tuple(files)))
+
+    if not any(mounts_in(ensemble.allocations.values())):
+        return ensemble
+    return replace(ensemble, allocations={name: pinned(spec) for name, spec in ensemble.allocations.items()})
+
+
+def demand_datasets(owner: Identity, ensemble: Ensemble) -> None:
+    """Raise Refusal unless the owner may mount all versions that the ensemble has."""
+    for file in mounts_in(ensemble.allocations.values()):
+        if not _ready_for(owner).filter(digest=_digest_of(owner, file)).exists():
+            raise _unavailable(file.dataset)
+
+
+def staying_here(owner: Identity, ensemble: Ensemble) -> str:
+    """Return the name of a dataset of the ensemble that must not go to lent machines, or ""."""
+    for file in mounts_in(ensemble.allocations.values()):
+        with suppress(Refusal):  # the gate refuses one that does not exist
+            if not may_travel(owner, _digest_of(owner, file)):
+                return file.dataset
+    return ""
+
+
+def may_travel(owner: Identity, digest: str) -> bool:
+    """Say whether another site may get a version for the work of this owner."""
+    return _ready_for(owner).filter(digest=digest, dataset__lent_machines=True).exists()
+
+
+def digests_mounted(node_id: UUID | None = None) -> set[str]:
+    """Return the versions that unfinished allocations mount, on one node or on any."""
+    rows = Allocation.objects.filter(Q(node=node_id) if node_id else Q()).exclude(
+        status__in=ALLOCATION_TERMINAL
+    )
+    listed = rows.filter(spec__execution__params__has_key="files").values_list(
+        "spec__execution__params", flat=True
+    )
+    return {file.digest for params in listed for file in Workload.of(params).datasets}
+
+
+class Travel:
+    """What would have to travel for an ensemble. Without datasets it asks the database nothing."""
+
+    def __init__(self, ensemble: Ensemble) -> None:
+        self._mounts = {
+            name: list(mounts_in(ensemble.allocations[one] for one in node.allocations))
+            for name, node in ensemble.nodes.items()
+        }
+        self._sizes: dict[str, int] = {}
+        self._present: set[tuple[UUID, str]] = set()
+        if digests := {file.digest for files in self._mounts.values() for file in files}:
+            self._sizes = dict(
+                DatasetVersion.objects.filter(digest__in=digests).values_list("digest", "size_bytes")
+            )
+            copies = DatasetCopy.objects.filter(site="", digest__in=digests).values_list("node", "digest")
+            self._present = {*copies, *((host_node().pk, digest) for digest in digests)}
+
+    def _lacking(self, name: str, node_id: UUID) -> list[File]:
+        return [file for file in self._mounts.get(name, ()) if (node_id, file.digest) not in self._present]
+
+    def _bytes(self, files: Iterable[File]) -> int:
+        return sum(self._sizes.get(file.digest, 0) for file in files)
+
+    def fraction(self, name: str, node_id: UUID) -> float:
+        """Return the part of the data of an ensemble node that a machine lacks."""
+        return self._bytes(self._lacking(name, node_id)) / max(1, self._bytes(self._mounts.get(name, ())))
+
+    def sentences(self, name: str, node_id: UUID, machine: str) -> list[str]:
+        """Return what a plan says about the datasets of an ensemble node on a machine."""
+        lacking = self._lacking(name, node_id)
+        return [
+            f"the dataset {file.dataset} ({show_bytes(self._bytes([file]))}) "
+            + (f"has to travel to {machine}" if file in lacking else f"is on {machine} already")
+            for file in self._mounts.get(name, ())
+        ]

@@ -1,0 +1,138 @@
+"""Publishes and withdraws datasets. A worker of the host node reads the volume, and deletes what is withdrawn."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+from django.db.models import F, QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Dataset, DatasetCopy, DatasetVersion
+from deployments.outside import OUTSIDE, FileStore
+from deployments.storage.dataset.selectors import may_travel
+from deployments.storage.transfer.progress import writers_of
+from deployments.storage.transfer.services import why_not_copied
+from deployments.storage.volume.room import rooms_on
+from node.machine.rules.quantities import show_bytes
+from node.models import Node, Outgoing, Peer, Volume
+from node.pages.live import changed
+from node.peers.services.outgoing import DELIVER
+from node.selectors import host_node
+from node.wake import NETWORK, wake
+
+State = DatasetVersion.State
+TEND: Final = "workers.tasks.transfers.datasets"
+FORGET: Final = "/dms/deployment/volume/forget"
+
+
+def demand_publishable(volume: Volume) -> None:
+    """Raise Refusal unless a volume can be read as it is."""
+    if why := why_not_copied(volume):
+        raise Refusal("not_published", f"the volume {volume.name} cannot be published: {why}", status=409)
+    if writers := writers_of(volume):
+        text = f"{', '.join(writers)} may write to the volume {volume.name}"
+        raise Refusal(
+            "volume_mounted", text, status=409, hint="stop it, or let it mount the volume read-only"
+        )
+
+
+def room_for(owner: Identity) -> tuple[int, str]:
+    """Return the most bytes that a new original may have, and what limits them."""
+    most = NUMBERS.files_max_bytes
+    return min(
+        [*rooms_on(host_node(), owner), (most, f"one may have {show_bytes(most)} (DMS_FILES_MAX_BYTES)")]
+    )
+
+
+@transaction.atomic
+def version_begin(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
+    """Begin to publish a volume as the next version of the owner's dataset of this name, which may be new."""
+    demand_publishable(volume)
+    most_bytes, why = room_for(owner)
+    if volume.used_bytes > most_bytes:
+        raise Refusal("no_room", f"the dataset needs {show_bytes(volume.used_bytes)}, and {why}", status=409)
+    dataset = Dataset.objects.select_for_update().get_or_create(owner=owner, name=name)[0]
+    if dataset.versions.filter(state=State.PUBLISHING).exists():
+        raise Refusal("busy", f"a version of {name} is being published", status=409, hint="wait for its end")
+    dataset.versions.filter(state=State.FAILED).delete()
+    if dataset.versions.count() >= NUMBERS.dataset_versions_max:
+        text = f"{name} has {NUMBERS.dataset_versions_max} versions"
+        raise Refusal("too_many_versions", text, status=409, hint="withdraw one")
+    Dataset.objects.filter(pk=dataset.pk).update(last_number=F("last_number") + 1)
+    dataset.last_number += 1
+    announce(dataset)
+    wake(TEND, owner.pk, queue=NETWORK)
+    return dataset.versions.create(number=dataset.last_number, source=volume)
+
+
+def version_set(version: DatasetVersion, **values: object) -> bool:
+    """Store how far the publishing is. Return False if the version has been withdrawn meanwhile."""
+    stored = DatasetVersion.objects.filter(pk=version.pk, state=State.PUBLISHING).update(**values)
+    announce(version.dataset)
+    return bool(stored)
+
+
+@transaction.atomic
+def versions_withdraw(dataset: Dataset, versions: QuerySet[DatasetVersion], now: datetime) -> None:
+    """Let nothing new mount these versions. Their copies and originals go once nothing mounts them."""
+    digests = set(versions.values_list("digest", flat=True))
+    versions.update(state=State.WITHDRAWN)
+    if not dataset.versions.exclude(state=State.WITHDRAWN).exists():
+        # A later version under this name may hold something else.
+        dataset.team, dataset.for_site, dataset.lent_machines = None, False, False
+        dataset.save()
+    copies_recall(digests, now)
+    announce(dataset)
+    wake(TEND, dataset.owner_id, queue=NETWORK)
+
+
+def copies_recall(digests: Collection[str], now: datetime) -> None:
+    """Have the machines delete those copies of these versions that they may no longer have."""
+    ready = DatasetVersion.objects.filter(state=State.READY)
+    copies = DatasetCopy.objects.filter(site="", digest__in=digests)
+    copies.filter(node__site="").exclude(digest__in=ready.values("digest")).delete()
+    lent = copies.exclude(node__site="").exclude(
+        digest__in=ready.filter(dataset__lent_machines=True).values("digest")
+    )
+    until = now + timedelta(seconds=NUMBERS.outgoing_kept_s)
+    Outgoing.objects.bulk_create(
+        (
+            Outgoing(
+                peer=peer,
+                key=f"dataset:{digest}",
+                behavior=FORGET,
+                payload={"Digest": digest},
+                expires_at=until,
+            )
+            for site, digest in set(lent.values_list("node__site", "digest"))
+            for peer in Peer.objects.filter(did=site)
+        ),
+        ignore_conflicts=True,
+    )
+    if lent.delete()[0]:
+        wake(DELIVER, queue=NETWORK)
+
+
+def original_for(owner: Identity, digest: str) -> FileStore:
+    """Return the store from which another site gets a version for the owner's work. Raise Refusal if it must not."""
+    if OUTSIDE.original is None or not may_travel(owner, digest):
+        raise Refusal(
+            "not_authorized", "the dataset is withdrawn, or must not go to lent machines", status=403
+        )
+    return OUTSIDE.original(digest)
+
+
+def copies_note(nodes: Iterable[Node], digest: str, now: datetime, site: str = "") -> None:
+    """Note that these machines have a version, or are fetching it."""
+    for node in nodes:
+        DatasetCopy.objects.update_or_create(node=node, site=site, digest=digest, defaults={"used_at": now})
+
+
+def announce(dataset: Dataset) -> None:
+    """Update the open pages that show the dataset."""
+    changed(f"identity.{dataset.owner_id}")

@@ -1,0 +1,77 @@
+"""The page of datasets, and the forms that publish a volume and withdraw a version."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.views.decorators.http import require_POST, require_safe
+
+from capabilities.caller import identity_of
+from capabilities.people.naming import full_name
+from capabilities.services import sees_all
+from deployments.storage.dataset.behaviors import PATH, items_of
+from deployments.storage.dataset.selectors import versions_visible_to
+from deployments.storage.volume.selectors import volumes_visible_to
+from node.actors import invocation
+from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
+
+SORTS = {
+    "name": "dataset__name",
+    "owner": "dataset__owner__name",
+    "size": "size_bytes",
+    "created": "created_at",
+}
+COLUMNS = (("name", "Dataset"), ("owner", "Owner"), ("size", "Size"), ("created", "Published"))
+
+
+@require_safe
+@login_required
+def dataset_list(request: HttpRequest) -> HttpResponse:
+    """Show the versions that the person may mount."""
+    demand(request, "/dms/node/volume/list/datasets")
+    identity = identity_of(request)
+    listing = stored_page(
+        versions_visible_to(identity),
+        request.GET.dict(),
+        fields=("dataset__name", "dataset__owner__name"),
+        sorts=SORTS,
+        first="-created",
+    )
+    rows = list(listing.page.object_list)
+    may, of_all = invocation.may(identity, f"{PATH}/withdraw"), sees_all(identity)
+    withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
+    context = {
+        "listing": listing,
+        "rows": list(zip(items_of(rows), withdraws, strict=True)),
+        "columns": COLUMNS,
+    }
+    return render(request, "deployments/datasets.html", context)
+
+
+@require_POST
+@login_required
+def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
+    """Publish a volume as the next version of a dataset."""
+    volume, form = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk), request.POST
+    whom = form.get("audience", "")
+    audience = {"Site": whom == "site", "Team": whom if "/" in whom else "", "LentMachines": "lent" in form}
+    with refusals_told(request):
+        asked = {"Name": volume.name, "ID": volume.pk, "As": form.get("name") or volume.name}
+        invoke(request, f"{PATH}/publish", asked | audience)
+        return redirect("datasets")
+    return redirect("volume", pk=pk)
+
+
+@require_POST
+@login_required
+def dataset_withdraw(request: HttpRequest, pk: int) -> HttpResponse:
+    """Withdraw one version."""
+    version = get_object_or_404(versions_visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        name = full_name(version.dataset.owner, version.dataset.name)
+        invoke(request, f"{PATH}/withdraw", {"Name": name, "Version": version.number})
+        messages.info(request, f"{version} is withdrawn. Its files are deleted once nothing mounts them.")
+    return redirect("datasets")

@@ -1,0 +1,27 @@
+version: "V1"
+allocations:
+  main:
+    type: service
+    executor: docker
+    failure_recovery: one_for_one
+    resources:
+      cpu: {cores: {{ cores }}}
+      ram: {size: {{ ram }}}
+      disk: {size: {{ disk }}}
+      gpus: {{ gpus }}
+    execution:
+      type: docker
+      image: {{ image }}
+      # It only waits, so any image with a shell will do.
+      entrypoint: [sh, -c, "trap 'exit 0' TERM; while :; do sleep 3600 & wait; done"]
+      working_directory: {{ home_folder }}
+      environment: {{ variables }}
+      keep_container: true
+    volume:
+      - {type: local, src: {{ volume }}, mount_destination: {{ home_folder }}}
+nodes:
+  here:
+    allocations: [main]
+    peer: {{ node }}
+metadata:
+  name: {{ name }}

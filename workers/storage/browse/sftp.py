@@ -1,0 +1,328 @@
+"""Serves the files of a `Tree` by SFTP version 3, with those extensions of OpenSSH that scp and sshfs use.
+
+The image needs no program for it. The protocol is draft-ietf-secsh-filexfer-02; OpenSSH's file PROTOCOL has the rest.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import posixpath
+import stat
+import struct
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import IO, Final
+
+from workers.storage.browse.account import table
+from workers.storage.browse.tree import FOLDER, MODE_BITS, Fault, FolderEntry, Tree
+from workers.storage.browse.unpacker import Room
+
+INIT, VERSION, STATUS, HANDLE, DATA, NAME, ATTRS, EXTENDED, EXTENDED_REPLY = 1, 2, *range(101, 106), 200, 201
+OK, EOF, NO_SUCH_FILE, DENIED, FAILURE, BAD_MESSAGE, UNSUPPORTED = *range(6), 8
+HAS_SIZE, HAS_OWNER, HAS_MODE, HAS_TIMES = 1, 2, 4, 8
+READS, WRITES, APPENDS, CREATES, TRUNCATES, EXCLUSIVE = (1 << bit for bit in range(6))
+PACKET_MAX_BYTES: Final = 256 << 10
+DATA_MAX_BYTES: Final = PACKET_MAX_BYTES - 1_024
+HANDLES_MAX: Final = 512
+NAMES_AT_ONCE: Final = 100
+CODES: Final = {
+    **dict.fromkeys((errno.ENOENT, errno.ENOTDIR, "not_found"), NO_SUCH_FILE),
+    **dict.fromkeys((errno.EACCES, errno.EPERM, errno.EROFS, "closed"), DENIED),
+}
+# The type of an answer, and what follows its number. None says that all is well.
+Answer = tuple[int, bytes] | None
+
+
+@dataclass(frozen=True, slots=True)
+class Attributes:
+    """The attributes that a request sets; None leaves one as it is."""
+
+    size: int | None = None
+    owner: tuple[int, int] | None = None
+    mode: int | None = None
+    times: tuple[int, int] | None = None
+
+
+class Request:
+    """Reads the members of a request in turn. A short one raises `struct.error`."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data, self._at = memoryview(data), 0
+
+    def number(self, form: str = ">I") -> int:
+        """Return the next number."""
+        (value,) = struct.unpack_from(form, self._data, self._at)
+        self._at += struct.calcsize(form)
+        return int(value)
+
+    def data(self) -> memoryview:
+        """Return the next string."""
+        size = self.number()
+        self._at += size
+        if self._at > len(self._data):
+            raise struct.error("the request ends early")
+        return self._data[self._at - size : self._at]
+
+    def text(self) -> str:
+        """Return the next string as a name."""
+        return os.fsdecode(bytes(self.data()))
+
+    def attributes(self) -> Attributes:
+        """Return the next attributes. No file gets a setuid or setgid bit: this program may be the machine's root."""
+        flags = self.number()
+        return Attributes(
+            self.number(">Q") if flags & HAS_SIZE else None,
+            (self.number(), self.number()) if flags & HAS_OWNER else None,
+            self.number() & MODE_BITS if flags & HAS_MODE else None,
+            (self.number(), self.number()) if flags & HAS_TIMES else None,
+        )
+
+
+class Server:
+    """One session. Relative paths begin in `home`, and the files may grow by `room`."""
+
+    def __init__(self, tree: Tree, home: str, room: Room | None) -> None:
+        self._whole = self._tree = tree
+        self._home = home
+        self._left, self._limit = room or (1 << 62, "")
+        self._files: set[int] = set()
+        self._names: dict[int, Iterator[str]] = {}  # the rest of each open folder
+        self._users, self._groups = (
+            {int(row[2]): row[0] for row in table(tree, path)} for path in ("/etc/passwd", "/etc/group")
+        )
+        self._extensions: dict[str, tuple[bytes, Callable[[Request], Answer]]] = {
+            "posix-rename@openssh.com": (b"1", lambda request: self._rename(request, replaces=True)),
+            "statvfs@openssh.com": (b"2", self._file_system),
+            "hardlink@openssh.com": (b"1", self._hard_link),
+            "fsync@openssh.com": (b"1", lambda request: os.fsync(self._handle(request))),
+            "limits@openssh.com": (b"1", _limits),
+        }
+        self._requests: dict[int, Callable[[Request], Answer]] = {
+            3: self._open,
+            4: self._close,
+            5: self._read,
+            6: self._write,
+            7: lambda request: (ATTRS, _attributes(self._existing(request, follow=False).status)),
+            8: lambda request: (ATTRS, _attributes(os.fstat(self._handle(request)))),
+            9: self._set_by_name,
+            10: lambda request: self._set(f"/proc/self/fd/{self._handle(request)}", request.attributes()),
+            11: self._open_folder,
+            12: self._read_folder,
+            13: self._remove,
+            14: self._make_folder,
+            15: self._remove_folder,
+            16: lambda request: _name(posixpath.normpath("/" + self._path(request).lstrip("/"))),
+            17: lambda request: (ATTRS, _attributes(self._existing(request).status)),
+            18: self._rename,
+            19: self._read_link,
+            20: self._link,
+            EXTENDED: lambda request: self._extensions.get(request.text(), (b"", _unknown))[1](request),
+        }
+
+    def serve(self, requests: IO[bytes], answers: IO[bytes]) -> None:
+        """Answer requests until they end."""
+        while len(head := requests.read(4)) == 4:
+            if not 5 <= (size := int.from_bytes(head, "big")) <= PACKET_MAX_BYTES:
+                raise Fault("malformed", f"a request of SFTP has {size} bytes")
+            if len(data := requests.read(size)) < size:
+                return
+            request = Request(data)
+            kind, number = request.number(">B"), request.number()
+            if kind == INIT:
+                offered = (_string(name.encode()) + _string(one[0]) for name, one in self._extensions.items())
+                kind, number, body = VERSION, 3, b"".join(offered)
+            else:
+                kind, body = self._answer(kind, request)
+            answers.writelines((struct.pack(">IBI", len(body) + 5, kind, number), body))
+            answers.flush()
+
+    def _answer(self, kind: int, request: Request) -> tuple[int, bytes]:
+        try:
+            with self._whole.again() as self._tree:
+                return self._requests.get(kind, _unknown)(request) or _status(OK, "")
+        except Fault as fault:
+            return _status(CODES.get(fault.code, FAILURE), str(fault))
+        except OSError as fault:
+            return _status(CODES.get(fault.errno or 0, FAILURE), fault.strerror or "")
+        except (struct.error, ValueError, OverflowError) as fault:
+            return _status(BAD_MESSAGE, str(fault))
+
+    def _path(self, request: Request) -> str:
+        return posixpath.join(self._home, request.text())
+
+    def _existing(self, request: Request, *, follow: bool = True) -> FolderEntry:
+        return self._tree.existing(self._path(request), follow=follow)
+
+    def _new(self, request: Request) -> FolderEntry:
+        return self._tree.find(self._path(request), follow=False)
+
+    def _handle(self, request: Request) -> int:
+        if (handle := int.from_bytes(request.data(), "big")) not in self._files:
+            raise Fault("failed", "no such file is open")
+        return handle
+
+    def _opened(self, handle: int) -> Answer:
+        if len(self._files) >= HANDLES_MAX:
+            os.close(handle)
+            raise Fault("failed", f"{HANDLES_MAX} files are open")
+        self._files.add(handle)
+        return HANDLE, _string(handle.to_bytes(4, "big"))
+
+    def _grow(self, change: int) -> None:
+        if change > self._left:
+            raise Fault("no_room", f"it does not fit: {self._limit}")
+        self._left -= change
+
+    def _open(self, request: Request) -> Answer:
+        path, wanted, mode = self._path(request), request.number(), request.attributes().mode
+        place = self._tree.find(path) if wanted & CREATES else self._tree.existing(path)
+        flags = {WRITES: os.O_WRONLY, READS | WRITES: os.O_RDWR}.get(wanted & (READS | WRITES), os.O_RDONLY)
+        flags |= (os.O_APPEND if wanted & APPENDS else 0) | (os.O_TRUNC if wanted & TRUNCATES else 0)
+        if place.status is None or wanted & EXCLUSIVE:
+            flags |= os.O_CREAT | os.O_EXCL
+            return self._opened(
+                os.open(place.name, flags, 0o666 if mode is None else mode, dir_fd=place.folder)
+            )
+        if place.kind != "file":
+            raise Fault("not_a_file", f"{path} is no file")
+        answer = self._opened(place.open(flags))
+        self._grow(-place.status.st_size if wanted & TRUNCATES else 0)
+        return answer
+
+    def _close(self, request: Request) -> None:
+        self._files.remove(handle := self._handle(request))
+        self._names.pop(handle, None)
+        os.close(handle)
+
+    def _read(self, request: Request) -> Answer:
+        handle, offset = self._handle(request), request.number(">Q")
+        data = os.pread(handle, min(request.number(), DATA_MAX_BYTES), offset)
+        return (DATA, _string(data)) if data else _status(EOF, "")
+
+    def _write(self, request: Request) -> None:
+        handle, offset, data = self._handle(request), request.number(">Q"), request.data()
+        self._grow(max(0, offset + len(data) - os.fstat(handle).st_size))
+        while data:
+            written = os.pwrite(handle, data, offset)
+            offset, data = offset + written, data[written:]
+
+    def _set_by_name(self, request: Request) -> None:
+        with self._existing(request).pinned() as path:
+            self._set(path, request.attributes())
+
+    def _set(self, path: str, wanted: Attributes) -> None:
+        if wanted.size is not None:
+            self._grow(wanted.size - os.stat(path).st_size)  # noqa: PTH116
+            os.truncate(path, wanted.size)
+        if wanted.mode is not None:
+            os.chmod(path, wanted.mode)  # noqa: PTH101
+        if wanted.times:
+            os.utime(path, wanted.times)
+        if wanted.owner:
+            os.chown(path, *wanted.owner)
+
+    def _open_folder(self, request: Request) -> Answer:
+        place = self._existing(request)
+        answer = self._opened(handle := os.open(place.name, FOLDER, dir_fd=place.folder))
+        self._names[handle] = iter([".", *os.listdir(handle)])  # noqa: PTH208
+        return answer
+
+    def _read_folder(self, request: Request) -> Answer:
+        handle, found = self._handle(request), []
+        for name in itertools.islice(self._names.get(handle, ()), NAMES_AT_ONCE):
+            with suppress(FileNotFoundError):  # it has just been deleted
+                status = os.lstat(name, dir_fd=handle)
+                found.append(_texts(name, self._line(name, status)) + _attributes(status))
+        return (NAME, struct.pack(">I", len(found)) + b"".join(found)) if found else _status(EOF, "")
+
+    def _line(self, name: str, status: os.stat_result) -> str:
+        """Return the line of `ls -l`, which clients show unchanged."""
+        user, group = (
+            self._users.get(status.st_uid, status.st_uid),
+            self._groups.get(status.st_gid, status.st_gid),
+        )
+        changed = time.strftime("%b %e %H:%M", time.gmtime(_seconds(status.st_mtime)))
+        mode = stat.filemode(status.st_mode)
+        return f"{mode} {status.st_nlink:4} {user:<8} {group:<8} {status.st_size:8} {changed} {name}"
+
+    def _remove(self, request: Request) -> None:
+        place = self._existing(request, follow=False)
+        os.unlink(place.name, dir_fd=place.folder)
+        self._grow(-place.status.st_size if place.status and place.status.st_nlink == 1 else 0)
+
+    def _make_folder(self, request: Request) -> None:
+        place, mode = self._new(request), request.attributes().mode
+        os.mkdir(place.name, 0o777 if mode is None else mode, dir_fd=place.folder)
+
+    def _remove_folder(self, request: Request) -> None:
+        place = self._existing(request, follow=False)
+        os.rmdir(place.name, dir_fd=place.folder)
+
+    def _rename(self, request: Request, *, replaces: bool = False) -> None:
+        old, new = self._existing(request, follow=False), self._new(request)
+        if new.status and not replaces:
+            raise Fault("exists", "the new name exists")
+        os.rename(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder)
+        self._grow(-new.status.st_size if new.status and new.status.st_nlink == 1 else 0)
+
+    def _read_link(self, request: Request) -> Answer:
+        place = self._existing(request, follow=False)
+        return _name(os.readlink(place.name, dir_fd=place.folder))  # noqa: PTH115
+
+    def _link(self, request: Request) -> None:
+        to, place = (
+            request.text(),
+            self._new(request),
+        )  # OpenSSH has them in this order, and all clients follow it
+        os.symlink(to, place.name, dir_fd=place.folder)  # noqa: PTH211
+
+    def _hard_link(self, request: Request) -> None:
+        old, new = self._existing(request, follow=False), self._new(request)
+        os.link(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder, follow_symlinks=False)
+
+    def _file_system(self, request: Request) -> Answer:
+        with self._existing(request).pinned() as path:
+            disk = os.statvfs(path)
+        free = min(disk.f_bavail, self._left // disk.f_frsize)
+        files = (disk.f_files, disk.f_ffree, disk.f_favail)
+        numbers = (disk.f_bsize, disk.f_frsize, disk.f_blocks, free, free, *files, 0, 0, disk.f_namemax)
+        return EXTENDED_REPLY, struct.pack(">11Q", *numbers)
+
+
+def _limits(request: Request) -> Answer:
+    return EXTENDED_REPLY, struct.pack(">4Q", PACKET_MAX_BYTES, DATA_MAX_BYTES, DATA_MAX_BYTES, HANDLES_MAX)
+
+
+def _unknown(request: Request) -> Answer:
+    return _status(UNSUPPORTED, "this server does not know the request")
+
+
+def _string(data: bytes) -> bytes:
+    return struct.pack(">I", len(data)) + data
+
+
+def _texts(*texts: str) -> bytes:
+    return b"".join(_string(os.fsencode(text)) for text in texts)
+
+
+def _status(code: int, text: str) -> tuple[int, bytes]:
+    return STATUS, struct.pack(">I", code) + _texts(text, "en")
+
+
+def _name(name: str) -> Answer:
+    return NAME, struct.pack(">I", 1) + _texts(name, name) + struct.pack(">I", 0)
+
+
+def _attributes(status: os.stat_result | None) -> bytes:
+    assert status is not None
+    times = (_seconds(status.st_atime), _seconds(status.st_mtime))
+    flags = HAS_SIZE | HAS_OWNER | HAS_MODE | HAS_TIMES
+    return struct.pack(">IQ5I", flags, status.st_size, status.st_uid, status.st_gid, status.st_mode, *times)
+
+
+def _seconds(moment: float) -> int:
+    return max(0, min(int(moment), (1 << 32) - 1))

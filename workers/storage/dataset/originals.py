@@ -1,0 +1,126 @@
+"""The host node's work on the datasets of one owner: it reads volumes into versions, and deletes withdrawn ones."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Final
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import DatasetVersion
+from deployments.outside import Command, Terminal
+from deployments.spec.formats.archives import opened
+from deployments.storage.dataset.selectors import digests_mounted
+from deployments.storage.dataset.services import demand_publishable, room_for, version_set
+from node.models import Volume
+from node.workers.stopping import leave_if_stopping
+from workers.executors.base import ExecutorError
+from workers.storage.dataset.store import DatasetStore
+from workers.storage.files.packing import Packing
+from workers.storage.transfer.ends import plain
+from workers.streams.remote_terminal import ConnectionLost
+from workers.streams.terminals import AllocationTerminals
+
+State = DatasetVersion.State
+TELL_EVERY_S: Final = 1.0
+NOTED_MAX: Final = 3
+FACTS_MAX_BYTES: Final = 1 << 16
+
+
+def owners_due() -> set[int]:
+    """Return the owners whose datasets need work."""
+    rows = DatasetVersion.objects.filter(state__in=(State.PUBLISHING, State.WITHDRAWN))
+    if not (waiting := list(rows.values_list("dataset__owner", "digest"))):
+        return set()
+    mounted = digests_mounted()
+    return {owner for owner, digest in waiting if digest not in mounted}
+
+
+def tend(owner_id: int) -> None:
+    """Do that work. Only one call runs for an owner, so no chunk is deleted while a version is being made."""
+    owner = Identity.objects.get(pk=owner_id)
+    store, versions = DatasetStore.originals(owner.did), DatasetVersion.objects.filter(dataset__owner=owner)
+    while (
+        version := versions.filter(state=State.PUBLISHING).select_related("dataset", "source__node").first()
+    ):
+        try:
+            _publish(version, owner, store)
+        except (Refusal, OSError, ExecutorError, ConnectionLost) as fault:
+            leave_if_stopping()
+            version_set(version, state=State.FAILED, note=str(fault))
+    versions.filter(state=State.WITHDRAWN).exclude(digest__in=digests_mounted()).delete()
+    if kept := set(versions.exclude(digest="").values_list("digest", flat=True)):
+        store.clean(kept, 0)
+    else:
+        shutil.rmtree(store.root, ignore_errors=True)
+    Volume.objects.filter(owner=owner, name=store.root.name).update(measured_at=None)
+
+
+def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> None:
+    volume, began, told_at = _source(version), timezone.now(), time.monotonic()
+    most_bytes, why = room_for(owner)
+
+    def grown(size: int) -> None:
+        nonlocal told_at
+        leave_if_stopping()
+        if time.monotonic() - told_at > TELL_EVERY_S:
+            told_at = time.monotonic()
+            if not version_set(version, size_bytes=size):
+                raise Refusal("withdrawn", "it is withdrawn")
+        if size > most_bytes:
+            raise Refusal("no_room", f"the dataset does not fit: {why}")
+
+    packing = Packing(store, grown)
+    with closing(
+        AllocationTerminals().open_volume(volume.pk, Command(files="pack", argv=("/.",)))
+    ) as terminal:
+        terminal.close_input()
+        packing.add(_archive(terminal, packing.left_out))
+    if (mounted_at := _source(version).mounted_at) and mounted_at > began:
+        raise Refusal("not_published", f"a deployment has mounted {volume.name} meanwhile")
+    bundle = packing.finish()
+    store.tree(bundle.digest)
+    os.sync()  # people delete the volume next
+    more = len(packing.left_out) - NOTED_MAX
+    note = "; ".join([*packing.left_out[:NOTED_MAX], *([f"{more:,} more"] if more > 0 else [])])
+    version_set(
+        version,
+        state=State.READY,
+        digest=bundle.digest,
+        size_bytes=bundle.size,
+        note=note and f"left out: {note}",
+    )
+
+
+def _source(version: DatasetVersion) -> Volume:
+    if (
+        volume := Volume.objects.select_related("node", "owner").filter(pk=version.source_id or 0).first()
+    ) is None:
+        raise Refusal("gone", "its volume is deleted")
+    demand_publishable(volume)
+    return volume
+
+
+def _archive(terminal: Terminal, left_out: list[str]) -> Iterator[bytes]:
+    """Yield the archive behind the first line of the work on files, and note what it leaves out."""
+
+    def output() -> Iterator[bytes]:
+        while piece := terminal.read():
+            if piece[0] == "stdout":
+                yield piece[1]
+            elif len(left_out) < NUMBERS.files_max_count:
+                left_out.extend(map(plain, piece[1].decode(errors="replace").splitlines()))
+
+    with opened(output()) as file:
+        if not (facts := file.readline(FACTS_MAX_BYTES)).startswith(b'{"name"'):
+            raise Refusal(
+                "not_published", f"the volume cannot be read: {plain(facts.decode(errors='replace'))}"
+            )
+        yield from iter(file.read1, b"")

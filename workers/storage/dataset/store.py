@@ -1,0 +1,106 @@
+"""A store that keeps each byte once. When a bundle has its tree, the chunks of its files are read from there.
+
+    DMS_HOME/work/volumes/<owner>/.datasets/            the originals, on the host node
+    DMS_HOME/work/volumes/<site>/.dataset-copies/       what a node has fetched for the work of one site
+
+`bundles/<digest>/places` says where in the tree each chunk lies. Only the site decides who mounts a bundle here.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sqlite3
+import uuid
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+from django.conf import settings
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.models import DatasetVersion
+from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, digest_of
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, text_of
+from workers.storage.files.store import INDEX, TREE, Absent, Store
+from workers.storage.files.trees import tree_of
+from workers.storage.volume.folders import owner_folder
+
+PLACES: Final = "places"
+
+
+class DatasetStore(Store):
+    """The datasets in one folder."""
+
+    @classmethod
+    def originals(cls, owner_did: str) -> DatasetStore:
+        """Return the store of what an owner has published."""
+        return cls(owner_folder(settings.DMS_HOME.root, owner_did) / DATASETS_VOLUME)
+
+    @classmethod
+    def copies(cls, site_did: str) -> DatasetStore:
+        """Return the store of this machine's copies for a site."""
+        return cls(owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
+
+    def digests(self) -> list[str]:
+        """Return the bundles that are here, whole or not."""
+        return self._bundles()
+
+    def tree(self, digest: str) -> Path:
+        """Return the folder of a complete bundle, and keep nothing else of its files. Raise Absent or Unfit."""
+        tree, places = tree_of(self, digest), self.place(digest) / PLACES
+        if not places.exists():
+            new = places.with_name(f".new-{uuid.uuid4().hex}")
+            with closing(sqlite3.connect(new)) as database:
+                database.execute(
+                    "CREATE TABLE place (chunk TEXT PRIMARY KEY, path BLOB, at INTEGER) WITHOUT ROWID"
+                )
+                rows = (
+                    (chunk, entry.path, number * BUNDLE_CHUNK_BYTES)
+                    for entry in self.entries(digest)
+                    for number, chunk in enumerate(entry.chunks)
+                )
+                with database:
+                    database.executemany("INSERT OR IGNORE INTO place VALUES (?, ?, ?)", rows)
+            new.replace(places)
+            for entry in self.entries(digest):
+                for chunk in entry.chunks:
+                    self._chunk(chunk).unlink(missing_ok=True)
+        return tree
+
+    def read(self, digest: str) -> bytes:
+        """Return a chunk, from its own file or from a tree. Raise Absent if it is missing or damaged."""
+        with suppress(Absent):
+            return super().read(digest)
+        for places in self.root.glob(f"bundles/*/{PLACES}"):
+            with (
+                suppress(OSError, sqlite3.Error),
+                closing(sqlite3.connect(f"{places.as_uri()}?immutable=1", uri=True)) as database,
+            ):
+                for path, at in database.execute("SELECT path, at FROM place WHERE chunk = ?", (digest,)):
+                    with (places.with_name(TREE) / text_of(path)).open("rb") as file:
+                        data = os.pread(file.fileno(), BUNDLE_CHUNK_BYTES, at)
+                    if digest_of(data) == digest:
+                        return data
+        raise Absent(digest)
+
+    def drop(self, digest: str) -> None:
+        """Delete a bundle."""
+        self.drop_chunks(digest)
+        (self.place(digest) / INDEX).unlink(missing_ok=True)
+        shutil.rmtree(self.place(digest), ignore_errors=True)
+
+    def _count(self, size: int, *, anew: bool = False) -> None:
+        """Count nothing: the quota and the disk limit these files."""
+
+
+def original_of(digest: str) -> DatasetStore:
+    """Return the store with the original of a version. Raise Refusal if its files are gone."""
+    for did in DatasetVersion.objects.filter(digest=digest).values_list("dataset__owner__did", flat=True):
+        if (store := DatasetStore.originals(did)).has(digest):
+            return store
+    hint = f"its owner can publish it again: {DMS} volume publish NAME"
+    raise Refusal(
+        "files_missing", "the host node no longer has the files of the dataset", status=409, hint=hint
+    )

@@ -1,0 +1,1 @@
+"""Fills a volume from the web, in an ordinary task."""

@@ -1,0 +1,51 @@
+"""Makes an image with Python into `dms.local/fetch:1`: it gets `program.py`, and the site's own clients."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterable
+from importlib import metadata
+from pathlib import Path
+from typing import Final
+
+import certifi
+from packaging.requirements import Requirement
+
+from workers.images.base_files import Layer, libraries
+
+CLIENTS: Final = ("httpx", "huggingface-hub", "minio")
+PLACE: Final = "opt/fetch"
+CERTIFICATES: Final = "etc/ssl/certs/ca-certificates.crt"
+# The engine passes on the variables of an ensemble, so these are set last.
+COMMAND: Final = f"""#!/bin/sh
+export PYTHONPATH=/{PLACE} SSL_CERT_FILE=/{CERTIFICATES} HF_HOME=/tmp/hub
+export HF_HUB_DISABLE_TELEMETRY=1 HF_HUB_DISABLE_IMPLICIT_TOKEN=1 HF_HUB_DISABLE_PROGRESS_BARS=1 DO_NOT_TRACK=1
+exec python3 -u -S /{PLACE}/program.py "$@"
+"""
+
+
+def with_fetch(layer: Layer) -> Layer:
+    """Add the command `fetch`. It trusts the certificates that the machine does."""
+    shared = []
+    for package in _with_dependencies(CLIENTS):
+        for file in package.files or ():
+            if file.parts[0] != ".." and "__pycache__" not in file.parts:
+                layer.copy(source := Path(str(file.locate())), f"{PLACE}/{file}")
+                shared += [source] if file.suffix == ".so" else []
+    for library in libraries(shared):
+        layer.copy(library)
+    layer.copy(Path(ssl.get_default_verify_paths().cafile or certifi.where()), CERTIFICATES)
+    layer.copy(Path(__file__).with_name("program.py"), f"{PLACE}/program.py")
+    layer.add("bin/fetch", COMMAND.encode(), 0o755)
+    return layer
+
+
+def _with_dependencies(names: Iterable[str]) -> Iterable[metadata.Distribution]:
+    found: dict[str, metadata.Distribution] = {}
+    waiting = list(names)
+    while waiting:
+        if (package := metadata.distribution(waiting.pop())).name not in found:
+            found[package.name] = package
+            needed = map(Requirement, package.requires or ())
+            waiting += (one.name for one in needed if not one.marker or one.marker.evaluate({"extra": ""}))
+    return found.values()

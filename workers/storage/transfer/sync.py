@@ -1,0 +1,83 @@
+"""`volume sync`: one pass between a folder of a person's computer and one of a volume. That computer leads it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from deployments.spec.formats.entries import leaves
+from workers.storage.browse.tree import Fault
+from workers.storage.transfer.ends import End, Hello
+from workers.storage.transfer.known import SameTimes
+from workers.storage.transfer.listing import Entry, named
+from workers.storage.transfer.passes import Pair, Pass
+from workers.storage.transfer.program import Receiver, Sender, methods_of
+from workers.storage.transfer.writer import Room
+
+NO_LIMIT: Final = 1 << 62
+BARRED: Final = "pipes, and links that lead out of the folder"
+
+
+class LocalEnd(End):
+    """The end on this computer, which works in this process."""
+
+    def __init__(self, folder: int, *, sends: bool) -> None:
+        self.name, self._answers = "this computer", deque()
+        room = Room(NO_LIMIT, "", 0, lambda: 0)
+        self._methods = methods_of(Sender(folder, _nothing) if sends else Receiver(folder, _nothing, room))
+        self.hello = Hello(root=False, boot="", seed="")
+
+    def send(self, *request: Any, body: bytes = b"") -> None:
+        """Do the work at once."""
+        answer, body = self._methods[request[0]](body, *request[1:])
+        self._answers.append(({"is": answer}, body))
+
+
+def _nothing() -> None:
+    return
+
+
+class Sync(Pass):
+    """A pass that leaves alone what only the target has, unless it is to `delete` that.
+
+    Numbers of users mean nothing between two computers. So what exists keeps its owner, and what is new gets that of
+    the target's folder; `owner` replaces both.
+    """
+
+    def __init__(
+        self,
+        source: End,
+        target: End,
+        advanced: Callable[[int], None],
+        *,
+        delete: bool,
+        owner: tuple[int, int] | None,
+    ) -> None:
+        super().__init__(source, target, SameTimes(), advanced)
+        self._delete, self._owner, self._owners = delete, owner, target.hello.root
+        self.deleted = 0
+
+    def _pairs(self) -> Iterator[Pair]:
+        top = None
+        for here, there in super()._pairs():
+            if here is None:
+                if self._delete:
+                    self.deleted += 1
+                    yield None, there
+            elif top is None:
+                top = there
+            elif isinstance(self._target, LocalEnd) and _is_barred(here):
+                self.tally.left_out[BARRED] += 1
+            elif there and there.kind == "folder" != here.kind and not self._delete:
+                text = f"{named(here.path)} is a folder on {self._target.name}, which only --delete replaces"
+                raise Fault("in_the_way", text)
+            else:
+                uid, gid = self._owner or ((there or top).uid, (there or top).gid)
+                yield here._replace(uid=uid, gid=gid), there
+
+
+def _is_barred(entry: Entry) -> bool:
+    """Say whether an entry must not come to a person's computer, as with `cp`: a workload has made it."""
+    outward = entry.kind == "link" and leaves(entry.to.encode("latin-1", "replace"), entry.path.count("/"))
+    return entry.kind == "pipe" or bool(outward)
