@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import hashlib
 import random
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.test_forward import forwarded, said
+from tests.e2e.test_ssh import (
+    Computer,
+    commands_work,
+    copies_work,
+    debian_image,
+    forwards_work,
+    rsync_and_git_work,
+)
 from tests.integration.test_across import WEB, deploy, peer_of, where, written
 from tests.integration.test_transfers import folders
 from tests.support.services import wait_for
@@ -50,6 +59,35 @@ def test_bytes_come_back_unchanged_from_a_port(bed: Bed, echo: str) -> None:
     with forwarded(bed.sites[0], echo, "0:7000") as (port, _):
         assert said(port, BLOB) == BLOB
         assert [said(port, b"%d" % number) for number in range(120)] == [b"%d" % n for n in range(120)]
+
+
+def test_ssh_scp_sftp_and_forwards_work(bed: Bed, echo: str, tmp_path: Path) -> None:
+    computer = Computer.of(bed.sites[0], tmp_path)
+    for works in (commands_work, copies_work, forwards_work):
+        works(computer, f"{echo[:12]}.dms")
+
+
+def test_rsync_and_git_work_with_debians_programs(bed: Bed, tmp_path: Path) -> None:
+    home, provider = bed.sites
+    (tmp_path / "image").mkdir()
+    with debian_image(tmp_path / "image", "dms-test/workbench-far:1") as tag:
+        saved = subprocess.run(["docker", "save", tag], capture_output=True, check=True).stdout
+    subprocess.run(["docker", "-H", provider.docker, "load"], input=saved, capture_output=True, check=True)
+    execution = {"type": "docker", "image": tag, "pull_policy": "never", "cmd": ["sleep", "600"]}
+    node = {"allocations": ["bench"], "peer": peer_of(provider)}
+    tree = {"version": "V1", "allocations": {"bench": WEB | {"execution": execution}}, "nodes": {"n": node}}
+    key = deploy(home, written(tmp_path, tree), "--name", "bench")["id"]
+    rsync_and_git_work(Computer.of(home, tmp_path), "bench.dms")
+    home.cli("shutdown", key, "--wait")
+
+
+def test_a_folder_is_synced_into_a_volume_there_and_back(bed: Bed, echo: str, tmp_path: Path) -> None:
+    (tmp_path / "there").mkdir()
+    (tmp_path / "there/blob").write_bytes(BLOB)
+    bed.sites[0].cli("volume", "sync", str(tmp_path / "there"), "kept:/synced")
+    assert (folders(bed.sites[1], "kept")[0] / "synced/blob").read_bytes() == BLOB
+    bed.sites[0].cli("volume", "sync", "kept:/synced", str(tmp_path / "back"))
+    assert (tmp_path / "back/blob").read_bytes() == BLOB
 
 
 def test_a_file_goes_there_and_moves_home_with_its_volume(bed: Bed, echo: str, tmp_path: Path) -> None:

@@ -43,10 +43,10 @@ def damage(folder: Path) -> None:
 
 
 @contextmanager
-def _server(command: list[str], port: int, **variables: str) -> Iterator[None]:
+def _server(command: list[str], port: int, host: str = "127.0.0.1", **variables: str) -> Iterator[None]:
     def listens() -> bool:
         with socket.socket() as link:
-            return not link.connect_ex(("127.0.0.1", port))
+            return not link.connect_ex((host, port))
 
     quiet = subprocess.DEVNULL
     with subprocess.Popen(
@@ -60,17 +60,17 @@ def _server(command: list[str], port: int, **variables: str) -> Iterator[None]:
 
 
 @contextmanager
-def s3_server(folder: Path) -> Iterator[str]:
+def s3_server(folder: Path, host: str = "127.0.0.1") -> Iterator[str]:
     """Run MinIO, which admits `S3_KEYS`; yield the address of a repository in a bucket that does not exist yet."""
     port, (user, password) = free_port(), S3_KEYS.values()
-    command = [require("minio"), "server", "--quiet", "--address", f"127.0.0.1:{port}", str(folder / "data")]
+    command = [require("minio"), "server", "--quiet", "--address", f"{host}:{port}", str(folder / "data")]
     offline = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
     with _server(
-        command, port, HOME=str(folder), MINIO_ROOT_USER=user, MINIO_ROOT_PASSWORD=password, **offline
+        command, port, host, HOME=str(folder), MINIO_ROOT_USER=user, MINIO_ROOT_PASSWORD=password, **offline
     ):
-        ready = f"http://127.0.0.1:{port}/minio/health/cluster"
+        ready = f"http://{host}:{port}/minio/health/cluster"
         wait_for(lambda: httpx.get(ready, trust_env=False).is_success, timeout_s=60, what="MinIO's disk")
-        yield f"s3:http://127.0.0.1:{port}/backups/site"
+        yield f"s3:http://{host}:{port}/backups/site"
 
 
 @contextmanager

@@ -256,6 +256,8 @@ CHECKS: dict[str, Callable[[], str]] = {
     "xz": _program("xz", package="xz-utils"),
     "zstd": _program("zstd", package="zstd"),
     "ssh": _program("ssh", package="openssh-client"),
+    "rsync": _program("rsync", package="rsync"),
+    "sshfs": _program("sshfs", package="sshfs"),
     "root": _root,
     "cgroup": _cgroup,
     "testbed": _testbed,

@@ -1,4 +1,4 @@
-"""The options with which `run` and `deploy` make an array."""
+"""The options with which `run` and `deploy` make an array, or wait for other work."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import click
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.chain.rules import after_members
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.reading import read_text
 
@@ -31,6 +32,12 @@ _OPTIONS: Final = (
         metavar="FILE",
         help="Run a task for each line of this file, or of standard input (-). A task has its line in "
         "DMS_ARRAY_LINE, and its number as index.",
+    ),
+    click.option(
+        "--grid",
+        multiple=True,
+        metavar="NAME=A,B",
+        help="Run a task for each combination of these values, which it has as variables. May be repeated.",
     ),
     click.option(
         "--retries",
@@ -69,24 +76,46 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
         *args: Any,
         indices: str | None,
         array_file: str | None,
+        grid: tuple[str, ...],
         retries: int | None,
         retry_pause: float | None,
         into: Path | None,
         **others: Any,
     ) -> Any:
-        if indices is None and array_file is None:
+        if indices is None and array_file is None and not grid:
             if (retries, retry_pause, into) != (None, None, None):
-                raise click.UsageError("--retries, --retry-pause and --into need --array or --array-file")
+                raise click.UsageError(
+                    "--retries, --retry-pause and --into need --array, --array-file or --grid"
+                )
             return command(*args, array=None, **others)
         from deployments.lifecycle.array.rules.tasks import Tasks  # it loads the model of ensembles
 
         lines = None if array_file is None else _lines(array_file)
-        Tasks.parse(indices or "", lines)  # before anything is uploaded
+        Tasks.parse(indices or "", lines, grid)  # before anything is uploaded
         members = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
-        given = {name: value for name, value in members.items() if value is not None}
+        given: dict[str, object] = {name: value for name, value in members.items() if value is not None}
+        given |= {"Grid": list(grid)} if grid else {}
         return command(*args, array=Asked(given, into), **others)
 
     return functools.reduce(lambda so_far, option: option(so_far), reversed(_OPTIONS), gathered)
+
+
+def after_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options to a verb. It gets them as `after`: the members of its request."""
+
+    @click.option(
+        "--after",
+        multiple=True,
+        metavar="NAME[:/PATH]",
+        help="Start when this deployment or array has succeeded, with its results at PATH. May be repeated.",
+    )
+    @click.option("--after-end", multiple=True, metavar="NAME[:/PATH]", help="The same after any end of it.")
+    @functools.wraps(command)
+    def gathered(*args: Any, after: tuple[str, ...], after_end: tuple[str, ...], **others: Any) -> Any:
+        listed = [*after_members(after, any_end=False), *after_members(after_end, any_end=True)]
+        return command(*args, after={"After": listed} if listed else {}, **others)
+
+    return gathered
 
 
 def _lines(name: str) -> list[str]:

@@ -59,8 +59,13 @@ def arrays_table(arrays: Sequence[answers.ArrayView]) -> Table:
 
 def tasks_table(tasks: Sequence[answers.TaskView]) -> Table:
     """Return a line for each task."""
+    names = list(tasks[0].get("Values", ())) if tasks else []
     rows = [
-        [str(one["Index"]), one["State"], str(one["Tries"]), one["Machine"], one["Line"], one["Reason"]]
+        [
+            *(str(one["Index"]), one["State"], str(one["Tries"]), one["Machine"]),
+            *([one["Values"][name] for name in names] or [one["Line"]]),
+            one["Reason"],
+        ]
         for one in tasks
     ]
-    return table(("index", "state", "tries", "machine", "line", "note"), rows)
+    return table(("index", "state", "tries", "machine", *(names or ["line"]), "note"), rows)

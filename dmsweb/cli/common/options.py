@@ -45,6 +45,21 @@ class Seconds(Finite):
         return super().convert(value if span is None else span, param, ctx)
 
 
+class Size(click.ParamType[int]):
+    """A size as in an ensemble: 512MiB, or a bare number of GiB."""
+
+    name = "size"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the number of bytes. Any other value is a usage error."""
+        from node.machine.rules.quantities import parse_bytes  # few verbs need it
+
+        try:
+            return parse_bytes(value)
+        except ValueError as fault:
+            self.fail(str(fault), param, ctx)
+
+
 def confirm(question: str, *, code: str) -> None:
     """Ask a person at a terminal whether to go on, and raise Refusal if not. A script has its warning, and goes on."""
     if sys.stdin.isatty() and not click.confirm(question, err=True):

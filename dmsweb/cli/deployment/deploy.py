@@ -12,7 +12,7 @@ from deployments.spec.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import Follower, array_submit, tell_submitted
-from dmsweb.cli.array.options import Asked, array_options
+from dmsweb.cli.array.options import Asked, after_options, array_options
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import called
@@ -66,6 +66,7 @@ from dmsweb.cli.run.schedule import schedule_set, timing_options
 @click.option(
     "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
 )
+@after_options
 @array_options
 @timing_options
 @own_machines_option
@@ -85,6 +86,7 @@ def deploy(
     strict: bool,
     wait: bool,
     timeout: float,
+    after: dict[str, object],
     array: Asked | None,
     times: dict[str, str],
     own_machines: bool,
@@ -97,9 +99,11 @@ def deploy(
         raise click.UsageError("an array cannot have a schedule")
     uploads = Uploads(site=session)
     text, warnings = text_of(session, Source(files, profiles, env_files), uploads, strict=strict)
+    if after and (times or has_schedule(text)):
+        raise click.UsageError("a schedule excludes --after")
     yes = consent(session, text, yes=yes, own=own_machines)
     uploads.upload(session)
-    payload: dict[str, object] = {"Ensemble": text, **machines(own=own_machines)}
+    payload: dict[str, object] = {"Ensemble": text, **machines(own=own_machines), **after}
     if name:
         payload["Name"] = name
     if deadline is not None:

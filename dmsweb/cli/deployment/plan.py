@@ -145,6 +145,8 @@ def _plan_lines(out: Output, answer: answers.PlanResponse) -> None:
             for item in answer["placements"]
         ]
         out.table(table(["ensemble node", "on", "site", "cost", "why", "allocations", "ports"], rows))
+        for travel in (text for item in answer["placements"] for text in item.get("datasets", ())):
+            out.line(travel)
         # Release 0.1 names no price.
         if price := answer.get("price", {}).get("words"):
             out.line(f"price: {price}")

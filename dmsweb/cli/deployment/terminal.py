@@ -44,11 +44,7 @@ def carry(session: Session, path: str, has_tty: bool) -> int:
         try:
             code = asyncio.run(carrier.run(path))
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
-            raise Refusal(
-                "connection_lost",
-                f"the terminal's connection to {session.client.url} failed: {fault}",
-                hint="a proxy before the site must allow WebSockets below /ws/",
-            ) from None
+            raise unreachable(session.client, fault) from None
     if carrier.reason:
         session.output.log(f"dms: {carrier.reason.replace('_', ' ')}")
     return code
@@ -229,6 +225,12 @@ class InputCarrier(Carrier):
     def _ended(self, document: dict[str, Any]) -> int:
         """Print nothing: the allocation has an exit code of its own."""
         return int(document["exit"])
+
+
+def unreachable(client: Client, fault: Exception) -> Refusal:
+    """Return the refusal for a WebSocket that could not be opened."""
+    hint = "a proxy before the site must allow WebSockets below /ws/"
+    return Refusal("connection_lost", f"the connection to {client.url} failed: {fault}", hint=hint)
 
 
 def connection_to(client: Client, path: str) -> connect:

@@ -18,7 +18,7 @@ from dmsweb.cli.deployment.waiting import rest
 
 volume = verbs(
     "volume",
-    help="List, show, copy, back up, restore or delete volumes. A named volume stays until somebody deletes it.",
+    help="Fill, sync, copy, back up, publish or delete volumes. A named volume stays until somebody deletes it.",
 )
 
 

@@ -63,7 +63,7 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
     if target == STREAM and sys.stdout.isatty():
         raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
     left_out: list[str] = []
-    with Work(session, deployment, "pack", path) as work:
+    with Work.in_allocation(session, deployment, "pack", path) as work:
         work.end_input()
         facts = work.facts()
         try:
@@ -103,7 +103,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
         facts, chunks = packed(machine(), _absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
         warn_of_private(session.output, Path(source), f"the folder {source}", None)
-    with Work(session, deployment, "unpack", path) as work:
+    with Work.in_allocation(session, deployment, "unpack", path) as work:
         with _progress(session, size) as seen:
             try:
                 for chunk in gathered(chunks, MESSAGE_BYTES):

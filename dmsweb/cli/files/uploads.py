@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE, FOLDER, time_of
 from deployments.spec.formats.ignore import Ignored
@@ -154,6 +155,6 @@ def _demand_small(place: Path, name: str) -> None:
             "files_too_large",
             f"{name} has {size // MIB} MiB in {count} files; {most // MIB} MiB in {NUMBERS.files_max_count} files "
             "can travel with a compose file",
-            hint="mount a named volume in its place, or the absolute path of a folder on the node; "
+            hint=f"{DMS} volume sync FOLDER NAME brings it into a volume, which you mount in its place; "
             "DMS_FILES_BESIDE_MAX_BYTES changes the limit",
         )

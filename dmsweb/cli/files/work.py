@@ -1,4 +1,4 @@
-"""Work on files of an allocation, over the WebSocket of its ticket (docs/terminal.md describes the messages)."""
+"""Work on files of an allocation or a volume, over the WebSocket of its ticket (see docs/terminal.md)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from deployments.spec.formats.archives import opened
 from dmsweb.cli.common.client import Answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
-from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, way_to
+from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, unreachable, way_to
 
 FACTS_MAX_BYTES = 1 << 20
 
@@ -25,17 +25,8 @@ FACTS_MAX_BYTES = 1 << 20
 class Work:
     """One piece of work. Its output is a line of facts and then content, which `read` returns."""
 
-    def __init__(self, session: Session, deployment: str, act: str, path: str) -> None:
-        self._session = session
-        asked = {"EnsembleID": deployment, "Command": [path], "Files": act}
-        try:
-            self._path = session.call(EXEC, asked)["Path"]
-        except Refusal as refusal:
-            if refusal.code == "invalid_request" and "Files" in refusal.detail:
-                detail = "the site runs an earlier release, which cannot copy files"
-                hint = f"{DMS} exec {deployment} -- tar c {path} | tar x"
-                raise Refusal("older_release", detail, hint=hint) from None
-            raise
+    def __init__(self, session: Session, ticket_path: str) -> None:
+        self._session, self._path = session, ticket_path
         self._window, self._on_the_way = FIRST_WINDOW_BYTES, 0
         self._output: deque[bytes] = deque()
         self._stream = "stdout"
@@ -43,14 +34,27 @@ class Work:
         self._said = b""
         self._stack = ExitStack()
 
+    @classmethod
+    def in_allocation(cls, session: Session, deployment: str, act: str, path: str) -> Self:
+        """Return work on a path in an allocation."""
+        try:
+            return cls(
+                session,
+                session.call(EXEC, {"EnsembleID": deployment, "Command": [path], "Files": act})["Path"],
+            )
+        except Refusal as refusal:
+            if refusal.code == "invalid_request" and "Files" in refusal.detail:
+                detail = "the site runs an earlier release, which cannot copy files"
+                hint = f"{DMS} exec {deployment} -- tar c {path} | tar x"
+                raise Refusal("older_release", detail, hint=hint) from None
+            raise
+
     def __enter__(self) -> Self:
         address, options = way_to(self._session.client, self._path)
         try:
             self._socket = self._stack.enter_context(connect(address, **options))
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
-            detail = f"the connection to {self._session.client.url} failed: {fault}"
-            hint = "a proxy before the site must allow WebSockets below /ws/"
-            raise Refusal("connection_lost", detail, hint=hint) from None
+            raise unreachable(self._session.client, fault) from None
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -87,6 +87,8 @@ VERBS: Final = {
     "share": "deployment.share:share",
     "show": "deployment.show:show",
     "shutdown": "deployment.control:shutdown",
+    "ssh": "ssh.verbs:ssh",
+    "ssh-config": "ssh.verbs:ssh_config",
     "start": "deployment.control:start",
     "statement": "cost.statement:statement",
     "stats": "deployment.stats:stats",
@@ -107,7 +109,7 @@ VERBS: Final = {
     "validate": "deployment.validate:validate",
     "version": "familiar.verbs:version",
     "vm": "vm.machine:vm",
-    "volume": "files.volume_backups:volume",
+    "volume": "volume.verbs:volume",
     "wait": "familiar.verbs:wait",
     "worker": "launch.worker:worker",
 }
@@ -131,11 +133,11 @@ NOUNS: Final = {
     "deployments": Noun(
         "List deployments, also ended ones. Restart, scale, move, share or publish one.",
         "restart scale history rollback promote cancel move hook share publish service-token forward connect "
-        "disconnect subnet cp stats wait queue get prune plan validate translate array vm",
+        "disconnect subnet ssh-config cp stats wait queue get prune plan validate translate array vm",
         listing="deployment.overview:ls",
     ),
     "schedules": Noun("List, run, pause, change or delete schedules.", own="schedule"),
-    "volumes": Noun("List, copy, back up, restore or delete volumes.", own="volume"),
+    "volumes": Noun("Fill, sync, copy, back up, publish or delete volumes.", own="volume"),
     "secrets": Noun("Set, list or delete secrets and logins at registries.", "registry", own="secret"),
     "machines": Noun(
         "List the machines of the pool. Offer one, or pool with another site.",
@@ -169,6 +171,7 @@ TAUGHT: Final = {
         "logs": "Print the logs.",
         "open": "Open a service in the browser.",
         "exec": "Run a command or a shell inside a service.",
+        "ssh": "Log in to a service; ssh-config lets scp and editors in.",
         "stop": "Stop a deployment. Its data stays.",
         "start": "Start it again.",
         "delete": "Delete it; --stop stops it first.",

@@ -24,6 +24,7 @@ from workers.streams.connection.streams import Streams, Unconnected, splice
 from workers.streams.connection.transport import carried
 
 OPEN: Final = "/dms/node/deployment/open"
+CONNECT: Final = "/dms/node/allocation/exec/connect"
 LOOPBACK = "127.0.0.1"
 # With these the deployment may have a new version, or the ticket may have expired: ask for another one, once.
 ASK_AGAIN = frozenset({"ticket_spent", "not_found", "allocation_not_running"})
@@ -68,12 +69,13 @@ def ports(text: str) -> tuple[int | None, int]:
 
 @dataclass
 class Target:
-    """A port of an allocation, and the ticket with which the site connects to it."""
+    """A port of an allocation, or of a `host` that it reaches, and the ticket with which the site connects to it."""
 
     session: Session
     deployment: str
     allocation: str
     port: int
+    host: str = ""
     name: str = ""
     path: str = ""
     asking: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -85,14 +87,16 @@ class Target:
             "AllocationName": self.allocation,
             "Port": self.port,
         }
-        answer = self.session.call(OPEN, payload)
+        call = self.session.call
+        answer = call(CONNECT, payload | {"Host": self.host}) if self.host else call(OPEN, payload)
         self.name, self.path = answer["AllocationName"], answer["Path"]
 
     async def connect(self) -> Streams:
         """Return a new connection to the port; Unopened or Refusal says why there is none."""
         path = self.path
         try:
-            return await self._connect(path)
+            if path:
+                return await self._connect(path)
         except Unopened as fault:
             if fault.code not in ASK_AGAIN:
                 raise

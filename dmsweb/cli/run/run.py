@@ -20,7 +20,7 @@ from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import array_submit, run_array, tell_submitted
-from dmsweb.cli.array.options import Asked, array_options
+from dmsweb.cli.array.options import Asked, after_options, array_options
 from dmsweb.cli.common.command_line import split_of
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.session import Session, verb
@@ -40,7 +40,7 @@ CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
 OF_ITS_OWN = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"}
 )
-OF_A_CONTAINER = frozenset({"workdir", "user"})
+OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
 ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 
@@ -76,6 +76,9 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 )
 @click.option("--ram", default=RAM, show_default=True, help="Memory; a bare number is GiB.")
 @click.option("--memory", "-m", type=DockerSize(), help="Memory as Docker takes it, such as 512m.")
+@click.option(
+    "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. What lies there counts as memory."
+)
 @click.option("--workdir", "-w", default="", metavar="DIR", help="Working directory inside the container.")
 @click.option("--user", "-u", default="", help="User inside the container; default: that of the image.")
 @click.option(
@@ -128,6 +131,13 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
     help="Mount a volume; ro: read-only. May be repeated.",
 )
 @click.option(
+    "--dataset",
+    "datasets",
+    multiple=True,
+    metavar="NAME[@VERSION]:/path",
+    help="Mount a dataset, read-only. May be repeated.",
+)
+@click.option(
     "--upload",
     "folder",
     type=Folder(),
@@ -172,6 +182,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
+@after_options
 @array_options
 @timing_options
 @own_machines_option
@@ -199,6 +210,7 @@ def run(
     ram: str,
     memory: str | None,
     tty: bool,
+    after: dict[str, object],
     array: Asked | None,
     times: dict[str, str],
     own_machines: bool,
@@ -212,6 +224,8 @@ def run(
         raise click.UsageError("a schedule runs while nobody waits, so it excludes --rm, --tty and --timeout")
     if times and array is not None:
         raise click.UsageError("an array cannot have a schedule")
+    if after and (times or service):
+        raise click.UsageError("--after excludes a schedule and --service")
     if times and "When" not in times:
         raise click.UsageError("say when it runs, with --schedule or --every")
     detach = detach or bool(times)
@@ -253,7 +267,7 @@ def run(
     try:
         back = Results(session, wanted) if wanted and not (detach or array) else None
         payload: dict[str, object] = {"Queue": True} if queue else {}
-        payload |= machines(own=own_machines)
+        payload |= machines(own=own_machines) | after
         if deadline is not None:
             payload["DeadlineSeconds"] = deadline
         if service:

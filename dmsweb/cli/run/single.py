@@ -37,6 +37,8 @@ class Single:
     environment: Sequence[str] = ()
     ports: Sequence[str] = ()
     volumes: Sequence[str] = ()
+    datasets: Sequence[str] = ()
+    shm_size: str | None = None
     name: str = ""
     pull: str = ""
     stdin: bool = False
@@ -63,7 +65,10 @@ class Single:
         if self.folder:
             execution["files"] = [{"path": FOLDER, "bundle": self.folder, "read_only": False}]
             execution["working_directory"] = FOLDER
+        if self.datasets:
+            execution["files"] = [*execution.get("files", ()), *map(dataset, self.datasets)]
         further = {
+            "shm_size": self.shm_size,
             "tty": self.tty,
             "stdin_open": self.tty,
             "working_directory": self.workdir,
@@ -161,3 +166,11 @@ def volume(text: str) -> dict[str, object]:
         return volume_of(text)
     except Unclear as fault:
         raise Unclear(f"--volume {fault}") from None
+
+
+def dataset(text: str) -> dict[str, object]:
+    """Return the mount of the option --dataset. Raises Unclear."""
+    name, colon, path = text.partition(":/")
+    if not (name and colon and path.strip("/")):
+        raise Unclear(f"--dataset {text}: write NAME:/path, or NAME@VERSION:/path")
+    return {"path": f"/{path.rstrip('/')}", "dataset": name}

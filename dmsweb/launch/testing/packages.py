@@ -55,6 +55,10 @@ WANTED = {
     "zstd": ("zstd",),
     "dropbear": ("dropbear-bin",),
     "ssh": ("openssh-client",),
+    # They judge `ssh` and `volume sync`, and the bench `ssh` compares with them.
+    "rsync": ("rsync",),
+    "sshfs": ("sshfs",),
+    "sshd": ("openssh-server",),
     # Some tests make a Debian of their own with it.
     "debootstrap": ("debootstrap",),
     # A test starts deploy/compose.yaml with it.
@@ -71,7 +75,18 @@ FROM_CONDA_FORGE = {
     "minio": "minio-server",
 }
 CONDA_FORGE = Path(sys.prefix, "conda-forge")
-SERVICES = ("docker", "redis-server", "postgresql", "docker-registry", "nginx", "caddy", "nftables", "iperf3")
+SERVICES = (
+    "docker",
+    "redis-server",
+    "postgresql",
+    "docker-registry",
+    "nginx",
+    "caddy",
+    "nftables",
+    "iperf3",
+    "ssh",
+    "rsync",
+)
 POLICY = Path("/usr/sbin/policy-rc.d")
 CLUSTER = Path("/etc/postgresql-common/createcluster.conf")
 

@@ -1,0 +1,256 @@
+"""The channels of an SSH connection. Each is a terminal of the site, or a connection that the container makes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Coroutine, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
+from typing import Final, cast
+
+import asyncssh
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import LOGIN
+from dmsweb.cli.common.output import clean
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.ssh.terminal import Terminal, terminal_for
+from workers.executors.sessions import SIGNALS
+from workers.streams.connection.streams import Streams, Unconnected, splice
+
+# OpenSSH's exit code for a fault of its own.
+EXIT_OURS: Final = 255
+SIZE_MAX: Final = 1_000
+BUFFER_BYTES: Final = 1 << 20
+# After these the connection is of no use: the right has ended, or the deployment is gone.
+FINAL_STATUSES: Final = frozenset({401, 403, 404})
+AGENT_FAILS: Final = b"\0\0\0\1\5"
+
+
+@dataclass(slots=True)
+class Destination:
+    """The allocation to which a connection leads. `user` is empty for that of the container."""
+
+    session: Session
+    deployment: str
+    allocation: str
+    user: str = ""
+    tasks: set[asyncio.Task[None]] = field(default_factory=set)
+
+    def request(self, **members: object) -> dict[str, object]:
+        """Return a request for a terminal there."""
+        return {
+            "EnsembleID": self.deployment,
+            "AllocationName": self.allocation,
+            "User": self.user,
+            **members,
+        }
+
+    def begin(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """Begin a task that outlives the callback which begins it."""
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+
+class Command(asyncssh.SSHServerSession[bytes]):
+    """A shell, a command or SFTP."""
+
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+        self._terminal: Terminal | None = None
+        self._running: asyncio.Task[None] | None = None
+        self._input: list[bytes] = []
+        self._input_ended = False
+        self._has_input, self._writable = asyncio.Event(), True
+        self._unshown = 0
+
+    def connection_made(self, chan: asyncssh.SSHServerChannel[bytes]) -> None:
+        self._channel = chan
+
+    def shell_requested(self) -> bool:
+        return True
+
+    def exec_requested(self, command: str) -> bool:
+        return True
+
+    def subsystem_requested(self, subsystem: str) -> bool:
+        return subsystem == "sftp"
+
+    def session_started(self) -> None:
+        self._running = self._destination.begin(self._run())
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._running:
+            self._running.cancel()
+
+    def data_received(self, data: bytes, datatype: int | None) -> None:
+        self._input.append(data)
+        self._has_input.set()
+        if sum(map(len, self._input)) >= BUFFER_BYTES:
+            self._channel.pause_reading()
+
+    def eof_received(self) -> bool:
+        self._input_ended = True
+        self._has_input.set()
+        return True
+
+    def terminal_size_changed(self, width: int, height: int, pixwidth: int, pixheight: int) -> None:
+        if self._terminal:
+            self._destination.begin(self._terminal.say(resize=self._size()))
+
+    def signal_received(self, signal: str) -> None:
+        if self._terminal and signal in SIGNALS:
+            self._destination.begin(self._terminal.say(signal=signal))
+
+    def pause_writing(self) -> None:
+        self._writable = False
+
+    def resume_writing(self) -> None:
+        self._writable = True
+        if self._terminal:
+            self._destination.begin(self._report(self._terminal))
+
+    def _size(self) -> list[int]:
+        columns, rows = self._channel.get_terminal_size()[:2]
+        return [min(rows or 24, SIZE_MAX), min(columns or 80, SIZE_MAX)]
+
+    async def _run(self) -> None:
+        channel = self._channel
+        with suppress(BrokenPipeError):  # the client has closed the channel
+            try:
+                async with AsyncExitStack() as stack:
+                    terminal = await stack.enter_async_context(
+                        terminal_for(self._destination.session, await self._request(stack))
+                    )
+                    output = terminal.output()
+                    if channel.get_subsystem():
+                        await _facts(output)
+                    stack.callback(self._destination.begin(self._feed(terminal)).cancel)
+                    await self._show(terminal, output)
+                    channel.exit(terminal.exit_code or 0)
+            except Refusal as refusal:
+                channel.write_stderr(f"dms: {clean(refusal.told)}\r\n".encode())
+                channel.exit(EXIT_OURS)
+                if refusal.status in FINAL_STATUSES:
+                    channel.get_connection().disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
+
+    async def _request(self, stack: AsyncExitStack) -> dict[str, object]:
+        """Return the request for what the client has asked for. Its agent is offered first, if it wants that."""
+        channel, destination = self._channel, self._destination
+        if channel.get_subsystem():
+            return destination.request(Files="sftp", Command=["/"])
+        agent, line, term = channel.get_agent_path(), channel.get_command(), channel.get_terminal_type()
+        socket = await _offer_agent(destination, agent, stack) if agent else ""
+        request = destination.request(Command=[*LOGIN, socket, *(() if line is None else ("-c", line))])
+        rows, columns = self._size()
+        return (
+            request
+            if term is None
+            else request | {"TTY": True, "Term": term or "dumb", "Rows": rows, "Columns": columns}
+        )
+
+    async def _feed(self, terminal: Terminal) -> None:
+        while self._input or not self._input_ended:
+            await self._has_input.wait()
+            self._has_input.clear()
+            data, self._input = b"".join(self._input), []
+            self._channel.resume_reading()
+            await terminal.write(data)
+        await terminal.say(eof=True)
+
+    async def _show(self, terminal: Terminal, output: AsyncIterator[tuple[str, bytes]]) -> None:
+        self._terminal = terminal
+        async for stream, data in output:
+            self._channel.write(data, asyncssh.EXTENDED_DATA_STDERR if stream == "stderr" else None)
+            self._unshown += len(data)
+            if self._writable:
+                await self._report(terminal)
+
+    async def _report(self, terminal: Terminal) -> None:
+        count, self._unshown = self._unshown, 0
+        await terminal.shown(count)
+
+
+async def _facts(output: AsyncIterator[tuple[str, bytes]]) -> Mapping[str, str]:
+    """Return the first line of work on files. Nothing follows it before the client has asked for something."""
+    said = {"stdout": b"", "stderr": b""}
+    async for stream, data in output:
+        said[stream] += data
+        if said["stdout"].endswith(b"\n"):
+            break
+    else:
+        raise Refusal(
+            "exec_failed", said["stderr"].decode(errors="replace")[-300:] or "the node gave no answer"
+        )
+    match json.loads(said["stdout"]):
+        case {"error": {"code": str(code), "detail": str(detail)}}:
+            raise Refusal(code, detail)
+        case facts:
+            return dict(facts)
+
+
+async def _offer_agent(destination: Destination, agent: str, stack: AsyncExitStack) -> str:
+    """Offer the agent at this local path in the container, and return the path of its socket there."""
+    request = destination.request(Files="agent", Command=["/"])
+    terminal = await stack.enter_async_context(terminal_for(destination.session, request))
+    output = terminal.output()
+    socket = (await _facts(output))["socket"]
+    stack.callback(destination.begin(_serve_agent(terminal, output, agent)).cancel)
+    stack.push_async_callback(terminal.say, eof=True)
+    return socket
+
+
+async def _serve_agent(terminal: Terminal, output: AsyncIterator[tuple[str, bytes]], agent: str) -> None:
+    held = b""
+    with suppress(Refusal):  # the command's own terminal ends for the same reason, and says it
+        async for stream, data in output:
+            await terminal.shown(len(data))
+            held += data if stream == "stdout" else b""
+            if len(held) >= 4 + int.from_bytes(held[:4], "big"):
+                request, held = held, b""
+                await terminal.write(await _ask_agent(agent, request))
+
+
+async def _ask_agent(path: str, request: bytes) -> bytes:
+    with suppress(OSError, asyncio.IncompleteReadError):
+        reader, writer = await asyncio.open_unix_connection(path)
+        try:
+            writer.write(request)
+            head = await reader.readexactly(4)
+            return head + await reader.readexactly(int.from_bytes(head, "big"))
+        finally:
+            writer.close()
+    return AGENT_FAILS
+
+
+class Forwarded(asyncssh.SSHTCPSession[bytes]):
+    """A connection of `-L` or `-D`, whose other end is open already. A channel is a transport, as asyncio has them."""
+
+    def __init__(self, destination: Destination, remote: Streams) -> None:
+        self._destination, self._remote, self._protocol = destination, remote, Unconnected()
+
+    def connection_made(self, chan: asyncssh.SSHTCPChannel[bytes]) -> None:
+        transport = cast("asyncio.Transport", chan)
+        self._protocol.connection_made(transport)
+        self._local = self._protocol.streams(transport)
+
+    def session_started(self) -> None:
+        self._destination.begin(splice(self._local, self._remote))
+
+    def data_received(self, data: bytes, datatype: int | None) -> None:
+        self._protocol.data_received(data)
+
+    def eof_received(self) -> bool:
+        return bool(self._protocol.eof_received())
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._protocol.connection_lost(exc)
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()

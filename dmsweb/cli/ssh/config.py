@@ -1,0 +1,95 @@
+"""The settings with which OpenSSH reaches `NAME.dms`, as one block in a person's configuration.
+
+The block has no name of a deployment, so it never has to change. The host key lies beside it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from pathlib import Path
+from typing import Final
+
+from capabilities.rules.product import INSTALLED, ROOT
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import SSH_SUFFIX
+from dmsweb.cli.common.session import Session
+
+# The name for the user that the container has by itself. `ssh` always sends one.
+DEFAULT_USER: Final = "default"
+HOST_KEY, KNOWN_HOSTS, ALIAS = "dms_host_key", "dms_known_hosts", "dms"
+BEGIN, END = "# BEGIN dms ssh-config", "# END dms ssh-config"
+BLOCK: Final = re.compile(rf"^{BEGIN}\n.*?^{END}\n?", re.MULTILINE | re.DOTALL)
+
+
+def settings(session: Session, folder: Path) -> dict[str, str]:
+    """Return the options of `ssh` that all deployments share, but for the words at the end of `ProxyCommand`."""
+    program = [sys.executable, "-P", "-m", "dmsweb"] if INSTALLED else [str(ROOT / "dms")]
+    words = [*program, "ssh", "--home", str(session.home.root), "--stdio", str(folder / HOST_KEY)]
+    known = str(folder / KNOWN_HOSTS)
+    if not all(word.isprintable() for word in words) or not {'"', "\\", "$"}.isdisjoint(known):
+        raise Refusal(
+            "invalid_request", f"ssh cannot be told one of these paths: {words!r}", hint="use other folders"
+        )
+    return {
+        "ProxyCommand": literal(shlex.join(words)),
+        "User": DEFAULT_USER,
+        "HostKeyAlias": ALIAS,
+        "UserKnownHostsFile": f'"{literal(known)}"',
+        "StrictHostKeyChecking": "yes",
+        "UpdateHostKeys": "no",
+        "ForwardAgent": "no",
+        "ForwardX11": "no",
+    }
+
+
+def literal(text: str) -> str:
+    """Return a text in which `ssh` replaces nothing."""
+    return text.replace("%", "%%")
+
+
+def block(options: dict[str, str]) -> str:
+    """Return the block for the top of a configuration, where it wins over later lines."""
+    # `ssh` puts the name into a command of the shell, and a Git submodule can choose it. Only a quote could harm there.
+    hosts = f"""Host *{SSH_SUFFIX} "!*'*" """.strip()
+    lines = options | {"ProxyCommand": f"{options['ProxyCommand']} --host '%n'"}
+    # The person's own first lines may be for all hosts, and must not become a part of the block.
+    return "\n".join(
+        [BEGIN, hosts, *(f"    {name} {value}" for name, value in lines.items()), "Host *", END, ""]
+    )
+
+
+def block_set(file: Path, new: str) -> bool:
+    """Put a block into a configuration, or take it out for an empty one. Return whether the file has changed."""
+    file = file.resolve()  # it may be a link into a repository of settings
+    before = os.fsdecode(file.read_bytes()) if file.exists() else ""
+    after = BLOCK.sub(lambda _: new, before) if BLOCK.search(before) else new + before
+    if after != before:
+        _write(file, os.fsencode(after), file.stat().st_mode & 0o777 if file.exists() else 0o600)
+    return after != before
+
+
+def host_key_make(folder: Path) -> None:
+    """Make the host key unless it exists, and let `ssh` know it."""
+    from cryptography.hazmat.primitives import serialization as forms
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    if (folder / HOST_KEY).exists() and (folder / KNOWN_HOSTS).exists():
+        return
+    key = Ed25519PrivateKey.generate()
+    public = key.public_key().public_bytes(forms.Encoding.OpenSSH, forms.PublicFormat.OpenSSH)
+    private = key.private_bytes(forms.Encoding.PEM, forms.PrivateFormat.OpenSSH, forms.NoEncryption())
+    _write(folder / HOST_KEY, private)
+    _write(folder / KNOWN_HOSTS, b"%s %s\n" % (ALIAS.encode(), public))
+
+
+def _write(file: Path, data: bytes, mode: int = 0o600) -> None:
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    new = file.with_name(f".{file.name}.{os.getpid()}")
+    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as written:
+        written.write(data)
+        written.flush()
+        os.fsync(written.fileno())
+    new.replace(file)

@@ -1,0 +1,93 @@
+"""The SSH server behind `ProxyCommand`. It serves one connection, on standard input and output.
+
+It asks for no key: only the `ssh` that has started it can reach it, and the site checks the login for each channel.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import asyncssh
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.port.forward import Target
+from dmsweb.cli.ssh.channels import FINAL_STATUSES, Command, Destination, Forwarded
+from dmsweb.cli.ssh.config import DEFAULT_USER
+
+CHUNK_BYTES: Final = 1 << 18
+# The client's first choice would be ChaCha20, for which processors have no instructions.
+CIPHERS: Final = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com")
+END_S: Final = 5.0
+
+
+class Server(asyncssh.SSHServer):
+    """Decides about the requests of the client. It refuses what it does not know, such as `-R`."""
+
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+        self._targets: dict[tuple[str, int], Target] = {}
+
+    def connection_made(self, conn: asyncssh.SSHServerConnection) -> None:
+        self._connection = conn
+
+    def begin_auth(self, username: str) -> bool:
+        self._destination.user = "" if username == DEFAULT_USER else username
+        return False
+
+    def session_requested(self) -> Command:
+        return Command(self._destination)
+
+    async def connection_requested(
+        self, dest_host: str, dest_port: int, orig_host: str, orig_port: int
+    ) -> Forwarded:
+        to = self._destination
+        new = Target(to.session, to.deployment, to.allocation, dest_port, dest_host)
+        try:
+            return Forwarded(to, await self._targets.setdefault((dest_host, dest_port), new).connect())
+        except Refusal as refusal:
+            if refusal.status in FINAL_STATUSES:
+                self._connection.disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)
+            raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, refusal.detail) from None
+
+
+async def serve(destination: Destination, host_key: Path) -> None:
+    """Serve the client until it leaves."""
+    ours, theirs = socket.socketpair()
+    for work in (_read_input, _write_output):
+        threading.Thread(target=work, args=(theirs,), daemon=True).start()
+    with suppress(asyncssh.Error, ConnectionError):  # the client says what has gone wrong
+        connection = await asyncssh.run_server(
+            ours,
+            server_factory=lambda: Server(destination),
+            server_host_keys=[host_key],
+            encoding=None,
+            line_editor=False,
+            encryption_algs=CIPHERS,
+            compression_algs=None,
+            max_pktsize=CHUNK_BYTES // 2,
+            gss_host=None,
+            x509_trusted_certs=None,
+        )
+        await connection.wait_closed()
+    if destination.tasks:
+        await asyncio.wait(destination.tasks, timeout=END_S)
+
+
+def _read_input(link: socket.socket) -> None:
+    with suppress(OSError):
+        while data := os.read(0, CHUNK_BYTES):
+            link.sendall(data)
+        link.shutdown(socket.SHUT_WR)
+
+
+def _write_output(link: socket.socket) -> None:
+    with suppress(OSError):
+        while data := memoryview(link.recv(CHUNK_BYTES)):
+            while data:
+                data = data[os.write(1, data) :]

@@ -1,0 +1,1 @@
+"""The verbs of volumes that bring data: `sync`, `fill`, and those of datasets."""

@@ -1,0 +1,135 @@
+"""The verbs of `volume` that publish, list and withdraw datasets."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from functools import wraps
+from typing import Final
+
+import click
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
+from dmsweb.cli.common.progress import Progress
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.simple import Cells, lists
+from dmsweb.cli.deployment.image import size
+from dmsweb.cli.deployment.volume import named, volume, which
+from dmsweb.cli.deployment.waiting import rest
+
+LIST: Final = "/dms/node/volume/list/datasets"
+
+
+def audience_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that say who may mount a dataset. The verb gets the members of the request as `audience`."""
+
+    @click.option("--team", metavar="ORG/TEAM", help="The members of this team may mount it.")
+    @click.option("--site", is_flag=True, help="Everybody on this site may mount it.")
+    @click.option("--only-me", is_flag=True, help="Nobody else may mount it; that is so at first.")
+    @click.option(
+        "--lent-machines/--own-machines",
+        default=None,
+        help="Whether it may go to machines of other sites, whose owners can read it; at first it may not.",
+    )
+    @wraps(command)
+    def gathered(
+        *args: object,
+        team: str | None,
+        site: bool,
+        only_me: bool,
+        lent_machines: bool | None,
+        **others: object,
+    ) -> None:
+        if bool(team) + site + only_me > 1:
+            raise click.UsageError("choose one of --team, --site and --only-me")
+        who = {"Team": team or "", "Site": site} if team or site or only_me else {}
+        command(
+            *args, audience=who | ({} if lent_machines is None else {"LentMachines": lent_machines}), **others
+        )
+
+    return gathered
+
+
+def _audience(item: answers.DatasetItem) -> str:
+    whom = "everybody here" if item["Site"] else item["Team"] or "its owner"
+    return whom + (", also on lent machines" if item["LentMachines"] else "")
+
+
+@verb(
+    "publish",
+    help="Publish the files of a volume as the next version of a dataset, which many mount read-only on any machine: "
+    f"{DMS} run --dataset NAME:/data.",
+    group=volume,
+)
+@which
+@click.option(
+    "--as", "new_name", default="", metavar="NAME", help="The name of the dataset; default: the volume's."
+)
+@click.option(
+    "--wait", is_flag=True, help="Show the progress until it can be mounted. Ctrl-C leaves it going."
+)
+@audience_options
+def publish(
+    session: Session,
+    name: str,
+    node: str,
+    owner: str,
+    number: int | None,
+    new_name: str,
+    wait: bool,
+    audience: dict[str, object],
+) -> None:
+    """Invoke /dms/node/volume/dataset/publish, then read its progress from the list."""
+    request = named(name, number, Node=node, Owner=owner, As=new_name) | audience
+    item, began = session.call("/dms/node/volume/dataset/publish", request), time.monotonic()
+    with Progress(session.output, "publishing") as progress:
+        while wait and item["State"] == "publishing":
+            rest(began)
+            (item,) = session.call(LIST, {"ID": item["ID"]})["Datasets"]
+            progress.add(item["SizeBytes"] - progress.done)
+    version = f"{item['Name']}@{item['Version']}"
+    if item["State"] == "failed":
+        raise Refusal("not_published", f"{version} is not published: {item['Note']}", status=409)
+    if item["Note"]:
+        session.output.log(item["Note"])
+    said = f"({size(item['SizeBytes'])}) is published" if wait else "is being published"
+    session.show(item, f"{version} {said} for {_audience(item)}")
+
+
+@verb("datasets", help="List the datasets that you may mount, with their versions.", group=volume)
+@lists(LIST, "Datasets", paged=True, empty=f"no datasets; {DMS} volume publish NAME makes one of a volume")
+def datasets(item: answers.DatasetItem) -> Cells:
+    return {
+        "dataset": f"{item['Name']}@{item['Version']}",
+        "size": size(item["SizeBytes"]),
+        "owner": item["OwnerName"],
+        "for": _audience(item),
+        "copies on": ", ".join(item["Copies"]) or "-",
+        "note": ": ".join(filter(None, ("" if item["State"] == "ready" else item["State"], item["Note"]))),
+    }
+
+
+@verb(
+    "audience", help="Change who may mount a dataset, and on whose machines. What runs goes on.", group=volume
+)
+@click.argument("name")
+@audience_options
+def audience_set(session: Session, name: str, audience: dict[str, object]) -> None:
+    item = session.call("/dms/node/volume/dataset/audience", {"Name": name, **audience})
+    session.show(item, f"{item['Name']} is for {_audience(item)}")
+
+
+@verb(
+    "withdraw",
+    help="Withdraw a dataset, or NAME@VERSION. Nothing new mounts it, and its files go once nothing runs with them.",
+    group=volume,
+)
+@click.argument("name")
+def withdraw(session: Session, name: str) -> None:
+    dataset, at, number = name.partition("@")
+    if at and not (number.isascii() and number.isdecimal()):
+        raise click.UsageError(f"{number!r} is no number of a version; {DMS} volume datasets lists them")
+    request = {"Name": dataset, **({"Version": int(number)} if at else {})}
+    session.show(session.call("/dms/node/volume/dataset/withdraw", request), f"{name} is withdrawn")

@@ -1,0 +1,296 @@
+"""OpenSSH's own programs, and those that use them, work with a deployment whose image has only a shell."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pty
+import random
+import signal
+import socket
+import struct
+import subprocess
+import termios
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from dmsweb.cli.common.saved_login import SavedLogin
+from dmsweb.home import Home
+from tests.e2e.working import column, deploy, ensemble, reached, shut_down
+from tests.support.programs import image
+from tests.support.require import require
+from tests.support.services import free_port, wait_for
+from tests.support.site import ROOT
+
+BLOB = random.Random(57).randbytes(9 << 20)
+STAYS = "trap exit TERM; while :; do sleep 1; done"
+# It listens where only the container itself gets, and outlives the session, as the server of an editor does.
+SERVER = "mkdir -p /tmp/www; echo inside >/tmp/www/index.html; httpd -p 127.0.0.1:7100 -h /tmp/www"
+
+
+@dataclass
+class Computer:
+    """A person's computer: its folder has the SSH configuration."""
+
+    folder: Path
+    environment: dict[str, str]
+
+    @classmethod
+    def of(cls, site, folder, home=None):
+        variables = {**site.environment, "DMS_HOME": str(home or site.home), "HOME": str(folder)}
+        computer = cls(folder, os.environ | variables | {"GIT_SSH_COMMAND": f"ssh -F '{folder}/.ssh/config'"})
+        computer.run("dms", "ssh-config")
+        return computer
+
+    def words(self, program, *words):
+        if program == "dms":
+            return [str(ROOT / "dms"), *words]
+        ours = ["-F", str(self.folder / ".ssh/config")] if program in ("ssh", "scp", "sftp", "sshfs") else []
+        return [program, *ours, *words]
+
+    def run(self, *words, stdin=b"", code=0):
+        done = subprocess.run(
+            self.words(*words),
+            input=stdin,
+            capture_output=True,
+            env=self.environment,
+            cwd=self.folder,
+            timeout=120,
+        )
+        assert done.returncode == code, done.stderr.decode()
+        return done
+
+    def says(self, *words, **more):
+        return self.run(*words, **more).stdout.decode().strip()
+
+    @contextmanager
+    def started(self, *words, **more):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | more
+        with subprocess.Popen(self.words(*words), env=self.environment, **pipes) as process:
+            try:
+                yield process
+            finally:
+                process.terminate()
+
+
+def listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def commands_work(computer, host):
+    done = computer.run("ssh", host, "cat; echo b >&2; exit 7", stdin=BLOB, code=7)
+    assert (done.stdout == BLOB, done.stderr) == (True, b"b\n")
+
+
+def copies_work(computer, host):
+    (computer.folder / "tree/deep").mkdir(parents=True)
+    (computer.folder / "tree/deep/it's a blob").write_bytes(BLOB)
+    (computer.folder / "tree/deep/it's a blob").chmod(0o750)
+    computer.run("scp", "-rp", "tree", f"{host}:copied")
+    assert computer.says("ssh", host, "stat -c '%a %s' copied/deep/*") == f"750 {len(BLOB)}"
+    computer.run("scp", "-r", f"{host}:copied", "back")
+    assert (computer.folder / "back/deep/it's a blob").read_bytes() == BLOB
+    script = (
+        b"mkdir d\nrename copied d/moved\nsymlink d/moved link\nchmod 700 d\nls -l link/deep\nrm link\ndf\n"
+    )
+    assert "it's a blob" in computer.says("sftp", "-b", "-", host, stdin=script)
+    assert computer.says("ssh", host, "stat -c %a d; ls") == "700\nd"
+    computer.run("ssh", host, "rm -r d")
+
+
+def forwards_work(computer, host):
+    computer.run("ssh", host, SERVER)
+    local, socks = free_port(), free_port()
+    with computer.started("ssh", "-N", f"-L{local}:localhost:7100", f"-D{socks}", host):
+        wait_for(lambda: listens(socks), what="the proxy", timeout_s=60)
+        direct = [f"http://127.0.0.1:{local}/"] * 20
+        assert computer.says("curl", "-sSZ", "--noproxy", "*", *direct).split() == ["inside"] * 20
+        through = ("--noproxy", "", "--socks5-hostname", f"127.0.0.1:{socks}")
+        assert computer.says("curl", "-sS", *through, "http://localhost:7100/") == "inside"
+
+
+def rsync_and_git_work(computer, host):
+    (computer.folder / "project").mkdir()
+    (computer.folder / "project/blob").write_bytes(BLOB)
+    computer.run("rsync", "-a", "-e", computer.environment["GIT_SSH_COMMAND"], "project/", f"{host}:synced/")
+    assert computer.says("ssh", host, "wc -c <synced/blob") == str(len(BLOB))
+    git = ("git", "-c", "user.name=A", "-c", "user.email=a@example.org", "-C", "project")
+    computer.run("ssh", host, "git init -q --bare -b main work.git")
+    for words in (
+        ("init", "-b", "main"),
+        ("add", "."),
+        ("commit", "-m", "First"),
+        ("push", f"{host}:work.git", "main"),
+    ):
+        computer.run(*git, *words)
+    computer.run("git", "clone", f"{host}:work.git", "cloned")
+    assert (computer.folder / "cloned/blob").read_bytes() == BLOB
+
+
+@contextmanager
+def debian_image(folder, tag="dms-test/workbench:1"):
+    """An image with Debian's own shell, rsync and git, and a user who is not root."""
+    require("rsync")
+    links = "".join(f"RUN ln -s git /usr/bin/git-{name}-pack\n" for name in ("upload", "receive"))
+    user = "RUN echo ada:x:1000:1000::/home/ada:/bin/sh >>/etc/passwd; mkdir -p /home/ada; chown 1000 /home/ada\n"
+    with image(tag, folder, f"{links}{user}USER ada\n", "bash", "rsync", "git", "ssh-add") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def box(site):
+    key = deploy(site, ensemble(STAYS), Name="Box")
+    reached(site, key, "Running")
+    yield key
+    shut_down(site, key)
+
+
+@pytest.fixture(scope="module")
+def bench(site, tmp_path_factory):
+    with debian_image(tmp_path_factory.mktemp("image")) as tag:
+        key = deploy(site, ensemble(STAYS, image=tag), Name="work.bench")
+        reached(site, key, "Running")
+        yield key
+        shut_down(site, key)
+
+
+@pytest.fixture
+def computer(site, tmp_path):
+    (folder := tmp_path / "a 100% odd home").mkdir()
+    return Computer.of(site, folder)
+
+
+def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(computer, box):
+    commands_work(computer, "Box.dms")
+
+
+def test_scp_and_sftp_need_no_program_in_the_image(computer, box):
+    copies_work(computer, "one.Box.dms")
+
+
+def test_a_server_on_the_containers_loopback_is_reached_through_both_kinds_of_forward(computer, box):
+    forwards_work(computer, "Box.dms")
+
+
+def test_rsync_and_git_work(computer, bench):
+    rsync_and_git_work(computer, "work.bench.dms")
+
+
+def test_a_forward_is_dialled_in_the_container_and_not_on_the_node(site, computer, box):
+    port = site.url.rpartition(":")[2]
+    done = computer.run("ssh", "-W", f"127.0.0.1:{port}", "Box.dms", code=255)
+    assert b"Connection refused" in done.stderr
+
+
+def test_a_remote_forward_is_refused(computer, box):
+    done = computer.run(
+        "ssh", "-oExitOnForwardFailure=yes", "-R7200:localhost:7200", "Box.dms", "true", code=255
+    )
+    assert b"remote port forwarding failed" in done.stderr
+
+
+def test_sftp_has_the_rights_of_the_containers_user_and_stays_in_its_root(computer, bench, tmp_path):
+    host = "work.bench.dms"
+    (computer.folder / "mine").write_text("mine")
+    (secret := tmp_path / "of the node").write_text("secret")
+    computer.run("scp", "mine", f"{host}:")
+    assert computer.says("ssh", host, "stat -c %u /home/ada/mine; pwd") == "1000\n/home/ada"
+    assert b"Permission denied" in computer.run("scp", "mine", f"{host}:/etc/mine", code=1).stderr
+    computer.run("scp", "mine", f"root@{host}:/etc/mine")
+    computer.run("ssh", host, f"ln -s '{secret}' out; ln -s '../../../..{secret}' up")
+    for path in ("out", "up", f"/../..{secret}", f"/proc/1/root{secret}", "/dev/zero"):
+        computer.run("scp", f"root@{host}:{Path('/home/ada', path)}", "got", code=1)
+    assert not (computer.folder / "got").exists()
+
+
+def test_an_upload_beyond_the_disk_limit_fails_and_the_service_goes_on(computer, box):
+    with (computer.folder / "large").open("wb") as file:
+        file.truncate(80 << 20)
+    computer.run("scp", "large", "Box.dms:/tmp/large", code=1)
+    assert int(computer.says("ssh", "Box.dms", "wc -c </tmp/large; rm /tmp/large")) <= 64 << 20
+
+
+def test_a_terminal_follows_its_size_and_passes_ctrl_c_on(computer, box):
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(ours, termios.TIOCSWINSZ, struct.pack("4H", 31, 97, 0, 0))
+    line = "trap 'stty size' WINCH; trap 'exit 9' INT; stty size; while :; do sleep 0.1; done"
+    with computer.started("ssh", "-t", "Box.dms", line, stdin=theirs) as process:
+        assert process.stdout.readline().split() == [b"31", b"97"]
+        fcntl.ioctl(ours, termios.TIOCSWINSZ, struct.pack("4H", 40, 120, 0, 0))
+        process.send_signal(signal.SIGWINCH)
+        assert process.stdout.readline().split() == [b"40", b"120"]
+        os.write(ours, b"\x03")
+        assert process.wait(30) == 9
+    os.close(ours)
+    os.close(theirs)
+
+
+def test_the_agent_is_offered_only_on_request(computer, bench, tmp_path):
+    computer.environment["SSH_AUTH_SOCK"] = str(agent := tmp_path / "agent")
+    computer.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "the key", "-f", "key")
+    with computer.started("ssh-agent", "-D", "-a", str(agent)):
+        wait_for(agent.exists, what="the agent")
+        computer.run("ssh-add", "key")
+        computer.run("ssh", "work.bench.dms", "ssh-add -l", code=2)
+        assert (
+            computer.says("dms", "ssh", "-A", "work.bench", "--", "ssh-add -l; ssh-add -l").count("the key")
+            == 2
+        )
+
+
+def test_sshfs_mounts_the_files(computer, box):
+    require("sshfs")
+    (there := computer.folder / "there").mkdir()
+    with computer.started("sshfs", "-f", "Box.dms:/tmp", str(there)):
+        wait_for(there.is_mount, what="the mount", timeout_s=60)
+        (there / "new").write_bytes(BLOB)
+        (there / "new").replace(there / "renamed")
+        assert there / "renamed" in there.iterdir()
+        assert computer.says("ssh", "Box.dms", "wc -c </tmp/renamed") == str(len(BLOB))
+        (there / "renamed").unlink()
+
+
+def test_the_verb_needs_no_configuration_and_the_audit_log_has_the_command(site, computer, box):
+    computer.run("dms", "ssh-config", "--remove")
+    assert computer.says("dms", "ssh", "Box", "one", "--", "printf", "%s|", "a b", "$c") == "a b|$c|"
+    wanted = "SELECT request FROM capabilities_auditentry WHERE request LIKE '%over ssh: printf%'"
+    wait_for(lambda: column(site, wanted), what="the entry")
+
+
+def test_a_guest_with_only_a_login_gets_in_until_the_share_ends(site, box, tmp_path):
+    site.cli("user", "add", "gus", "--role", "deployer")
+    token, laptop = site.json("user", "token", "gus")["token"], replace(site, home=tmp_path / "laptop")
+    SavedLogin(site.url, token).save(Home(laptop.home))
+    computer, host = Computer.of(laptop, tmp_path), f"{box[:12]}.dms"
+    site.cli("share", box, "gus", "--may", "see")
+    assert b"may not" in computer.run("ssh", host, "true", code=255).stderr
+    site.cli("share", box, "gus", "--may", "manage")
+    with computer.started("ssh", host, "echo in; sleep 600") as session:
+        assert session.stdout.readline() == b"in\n"
+        site.cli("share", box, "gus", "--stop")
+        assert session.wait(timeout=60) == 255
+
+
+def test_a_name_is_never_run_by_the_shell(computer):
+    for name in ("a'$(touch ran)'.dms", "$(touch ran).dms", "`touch ran`.dms"):
+        # `-G` prints the settings and connects nowhere. Newer releases of OpenSSH refuse such names by themselves.
+        shown = subprocess.run(computer.words("ssh", "-G", name), capture_output=True, text=True).stdout
+        assert "proxycommand" not in shown or "'" not in name
+    assert b"not found" in computer.run("ssh", "nothing.dms", code=255).stderr
+    assert not (computer.folder / "ran").exists()
+
+
+def test_the_block_comes_once_and_leaves_the_file_as_it_was(computer):
+    file, own = computer.folder / ".ssh/config", "User somebody\nHost a\n  Port 2\n"
+    key = (computer.folder / ".ssh/dms_host_key").read_bytes()
+    file.write_text(own)
+    for _ in range(2):
+        computer.run("dms", "ssh-config")
+    assert file.read_text().count("ProxyCommand") == 1
+    assert "user somebody" in computer.says("ssh", "-G", "elsewhere")
+    computer.run("dms", "ssh-config", "--remove")
+    assert (file.read_text(), (computer.folder / ".ssh/dms_host_key").read_bytes()) == (own, key)
