@@ -1,0 +1,146 @@
+"""`scp`, a further `ssh` and `volume sync` beside OpenSSH's own server and rsync, all on the loopback."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import psutil
+
+from bench.result import Result
+from bench.site import BenchSite
+
+BAR, MORE_S = 0.5, 0.2
+MIB = 1 << 20
+SIZE_MIB, FILES, ROUNDS = 1024, 16_000, 3
+# The two hosts of the SSH configuration.
+OURS, FLOOR = "box.dms", "plain"
+
+
+def _timed(*words: str | Path, home: Path) -> float:
+    os.sync()
+    began = time.monotonic()
+    subprocess.run(words, check=True, capture_output=True, env=os.environ | {"DMS_HOME": str(home)})
+    return time.monotonic() - began
+
+
+@contextmanager
+def _sshd(folder: Path) -> Iterator[str]:
+    """Run OpenSSH's server for this user; yield the lines with which the client reaches it."""
+    for name in ("host", "key"):
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / name], check=True)
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    options = [
+        *(
+            f"ListenAddress 127.0.0.1:{port}",
+            f"HostKey {folder}/host",
+            f"AuthorizedKeysFile {folder}/key.pub",
+        ),
+        *("StrictModes no", "PidFile none", "UsePAM yes", "Subsystem sftp internal-sftp"),
+    ]
+    if os.geteuid() == 0:
+        Path("/run/sshd").mkdir(exist_ok=True)
+    program = shutil.which("sshd") or "/usr/sbin/sshd"
+    with subprocess.Popen([program, "-D", "-f", os.devnull, *(f"-o{one}" for one in options)]) as server:
+        try:
+            yield (
+                f"Host {FLOOR}\n HostName 127.0.0.1\n Port {port}\n IdentityFile {folder}/key\n ConnectionAttempts 10\n"
+                f" StrictHostKeyChecking no\n UserKnownHostsFile {os.devnull}\n"
+            )
+        finally:
+            server.terminate()
+
+
+def _medians(ours: Callable[[], float], floor: Callable[[], float], rounds: int) -> tuple[float, float]:
+    times = [(ours(), floor()) for _ in range(rounds)]
+    return statistics.median(one for one, _ in times), statistics.median(one for _, one in times)
+
+
+def _ssh(folder: Path, timed: Callable[..., float]) -> list[Result]:
+    with (large := folder / "large").open("wb") as file:
+        file.writelines(os.urandom(MIB) for _ in range(SIZE_MIB))
+    scp = partial(timed, "scp", "-F", folder / "config", large)
+    copies = _medians(partial(scp, f"{OURS}:/data/large"), partial(scp, f"{FLOOR}:{folder}/copy"), ROUNDS)
+    ssh = partial(timed, "ssh", "-F", folder / "config", f"-oControlPath {folder}/%n")
+    hosts = (OURS, FLOOR)
+    for host in hosts:
+        words = ["ssh", "-F", f"{folder}/config", f"-oControlPath {folder}/%n", "-MNf", host]
+        subprocess.run(words, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        commands = _medians(partial(ssh, OURS, "true"), partial(ssh, FLOOR, "true"), 7 * ROUNDS)
+    finally:
+        for host in hosts:
+            ssh("-O", "exit", host)
+    return [
+        Result.at_least(BAR, "scp", SIZE_MIB / copies[0], SIZE_MIB / copies[1], "MiB/s"),
+        Result.within(MORE_S, "a further ssh", *commands, "s"),
+    ]
+
+
+def _sync(folder: Path, timed: Callable[..., float], dms: Path) -> list[Result]:
+    files = [folder / "tree" / str(number % 100) / str(number) for number in range(FILES)]
+    ours = partial(timed, dms, "volume", "sync", folder / "tree", "tree")
+    floor = partial(
+        timed, "rsync", "-a", "-e", f"ssh -F {folder}/config", folder / "tree", f"{FLOOR}:{folder}/synced"
+    )
+
+    def rates(changed: list[Path]) -> tuple[float, float]:
+        for file in changed:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(os.urandom(SIZE_MIB * MIB // FILES))
+        return SIZE_MIB / ours(), SIZE_MIB / floor()
+
+    first, further = rates(files), [rates(files[turn::100]) for turn in range(ROUNDS)]
+    again = (statistics.median(one) for one in zip(*further, strict=True))
+    return [
+        Result.at_least(BAR, "sync", *first, "MiB/s"),
+        Result.at_least(BAR, "sync with 1 % changed", next(again), next(again), "MiB/s"),
+    ]
+
+
+def _peak_mib() -> float:
+    """Return the most memory that one process of the site has had."""
+    lines = (
+        Path(f"/proc/{one.pid}/status").read_text()
+        for one in psutil.process_iter()
+        if one.name() == "dms-web"
+    )
+    return max(int(text.partition("VmHWM:")[2].split()[0]) for text in lines) / 1024
+
+
+def run() -> list[Result]:
+    """Copy 1 GiB as one file and as many, and note the memory of the web process before and after."""
+    dms = Path(__file__).resolve().parent.parent / "dms"
+    with tempfile.TemporaryDirectory(prefix="dms-bench-work-") as name, BenchSite(Path(name, "home")) as site:
+        folder, timed = Path(name), partial(_timed, home=site.home)
+        site.onboard()
+        fields = (
+            "--image",
+            "dms.local/base:1",
+            "--name",
+            "box",
+            "--home-folder",
+            "/data",
+            "--ram",
+            "1",
+            "--disk",
+            "2",
+        )
+        site.cli("template", "deploy", "workspace", *fields, "--wait")
+        site.cli("ssh-config", "--file", f"{name}/config")
+        with _sshd(folder) as lines, (folder / "config").open("a", buffering=1) as config:
+            config.write(lines)
+            timed("ssh", "-F", folder / "config", OURS, "true")
+            before = _peak_mib()
+            results = [*_ssh(folder, timed), *_sync(folder, timed, dms)]
+        return [*results, Result("memory of the web process", _peak_mib(), before, "MiB")]
