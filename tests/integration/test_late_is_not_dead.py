@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import json
 import os
+import re
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace

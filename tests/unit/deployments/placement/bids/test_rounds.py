@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.db import OperationalError
 from django.utils import timezone
 
 from capabilities.models import Anchor
@@ -91,6 +92,19 @@ def test_without_anybody_who_collects_this_site_takes_what_it_can(
     deployment_advance(deployment.pk)
     # What this site has bid is bid anew before it binds no more.
     assert BidRequest.objects.latest("pk").round == (1 if fits else 2)
+
+
+def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkeypatch):
+    def locked(*_):
+        raise OperationalError("database is locked")
+
+    deployment = submitted(here)
+    with monkeypatch.context() as patched:
+        patched.setattr(rounds, "round_answered", locked)
+        sites.collect(BidRequest.objects.get().pk)
+    assert again(deployment).status == states.PREPARING
+    deployment_advance(deployment.pk)
+    assert rounds.late_before(BidRequest.objects.latest("pk")) == [there.other.did]
 
 
 def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provider) -> None:
