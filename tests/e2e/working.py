@@ -15,7 +15,7 @@ import docker
 import httpx
 
 from deployments.rules.states import TERMINAL
-from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME
 from node.machine.rules.ledger import STORED
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -66,7 +66,8 @@ def leave_nothing(site: Site) -> None:
             site.cli("shutdown", row["id"], "--wait", check=False)
     site.ask("/dms/node/deployment/prune", All=True, AllOwners=True)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
-        site.ask("/dms/node/volume/delete", Name=volume["Name"])
+        if volume["Name"] != DATASETS_VOLUME:  # it goes with its last dataset
+            site.ask("/dms/node/volume/delete", Name=volume["Name"])
 
 
 def free_the_disk(site: Site) -> None:
@@ -76,7 +77,7 @@ def free_the_disk(site: Site) -> None:
         # The node lists uploaded files only after it has measured them.
         uploaded = list(site.home.glob(f"work/volumes/*/{FILES_VOLUME}"))
         volumes = site.ask("/dms/node/volume/list")["Volumes"]
-        for volume in volumes:
+        for volume in (one for one in volumes if one["Name"] != DATASETS_VOLUME):
             site.ask("/dms/node/volume/delete", ID=volume["ID"], Name=volume["Name"])
         images = images_brought(site)
         for image in images:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -13,6 +14,7 @@ from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.volume import named, volume
+from dmsweb.cli.run.single import variables
 from dmsweb.cli.volume.sync import existing_or_new, on_machine
 
 MOUNTED: Final = "/volume"
@@ -44,6 +46,7 @@ MOUNTED: Final = "/volume"
     is_flag=True,
     help="Let it reach what your other work does, such as a server of your own network.",
 )
+@click.option("--env", "-e", multiple=True, metavar="NAME[=VALUE]", help="A variable, such as HTTPS_PROXY.")
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the task goes on.")
 @on_machine
 @own_machines_option
@@ -56,6 +59,7 @@ def fill(
     endpoint: str,
     include: tuple[str, ...],
     no_firewall: bool,
+    env: tuple[str, ...],
     detach: bool,
     node: str,
     own_machines: bool,
@@ -79,7 +83,7 @@ def fill(
         cpu=0.25,
         ram="1GiB",
         disk="256MiB",
-        environment=[f"FETCH_SECRET=${{secret:{secret}}}"] if secret else (),
+        environment=[*variables(env, (), os.environ), *[f"FETCH_SECRET=${{secret:{secret}}}"] * bool(secret)],
         volumes=[f"{name}:{MOUNTED}"],
         name=f"fill-{name}"[:60],
     ).ensemble()
