@@ -88,9 +88,15 @@ class Volume:
         return None, b""
 
     def total(self, _: bytes) -> Frame:
-        """Return the bytes of all files."""
-        found = (status for *_, status in walk(self._root, self._alive) if stat.S_ISREG(status.st_mode))
-        return sum(min(status.st_size, status.st_blocks * 512) // status.st_nlink for status in found), b""
+        """Return the bytes of all files. One with several names counts once, also if some lie outside."""
+        total, linked = 0, {}
+        for *_names, status in walk(self._root, self._alive):
+            size = min(status.st_size, status.st_blocks * 512) if stat.S_ISREG(status.st_mode) else 0
+            if size and status.st_nlink > 1:
+                linked[status.st_ino] = size
+            else:
+                total += size
+        return total + sum(linked.values()), b""
 
     def page(self, _: bytes) -> Frame:
         """Return the next entries; none at the end."""
