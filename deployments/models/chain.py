@@ -1,4 +1,4 @@
-"""What a deployment or an array waits for before it asks for a place."""
+"""The waits of a deployment or an array that asks for no place yet."""
 
 from __future__ import annotations
 

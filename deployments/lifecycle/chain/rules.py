@@ -1,4 +1,4 @@
-"""What people write after `--after`, for the command line and the form."""
+"""Reads the values of `--after`, for the command line and the form."""
 
 from __future__ import annotations
 

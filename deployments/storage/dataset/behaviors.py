@@ -25,7 +25,7 @@ PATH = "/dms/node/volume/dataset"
 
 
 class Audience(Message):
-    """Who may mount a dataset, and where. What is left out stays; a new dataset is for its owner on this site."""
+    """The people and machines of a dataset. A missing member stays; a new dataset is for its owner on this site."""
 
     team: str | None = Field(
         None, alias="Team", max_length=130, description="ORGANISATION/TEAM; empty: none."

@@ -1,4 +1,4 @@
-"""Who may mount which dataset, and which machines have it. Every right is that to a row, never that to a digest."""
+"""Queries for the rights to datasets, and for their copies. A right is that to a row, never that to a digest."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def digests_mounted(node_id: UUID | None = None) -> set[str]:
 
 
 class Travel:
-    """What would have to travel for an ensemble. Without datasets it asks the database nothing."""
+    """The data that would have to travel for an ensemble. Without datasets it asks the database nothing."""
 
     def __init__(self, ensemble: Ensemble) -> None:
         self._mounts = {
