@@ -195,6 +195,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "only_tasks",
             "attempt",
             "metadata",
+            "awaits",
             "queued_at",
             "queue_until",
             "queue_place",

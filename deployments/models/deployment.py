@@ -256,7 +256,7 @@ class Deployment(Recorded):
     @property
     def shown(self) -> str:
         """The state that people see: the status, or the outcome where Completed would hide it."""
-        return shown_state(self.status, self.outcome)
+        return shown_state(self.status, self.outcome, queued=bool(self.awaits))
 
     @property
     def source(self) -> str:

@@ -27,7 +27,7 @@ from node.peers.selectors.names import SiteNames
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
-    *("created_at", "queued_at", "running_at", "team_id", "owner__name", "owner__did"),
+    *("created_at", "queued_at", "awaits", "running_at", "team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
@@ -43,7 +43,7 @@ COLUMNS = (
 )
 SORTS = {"created": "created_at", "name": "name", "status": "status", "owner": "owner__name"}
 DEFAULT_SORT = "-created"
-# People see this state for a deployment that is Preparing and waits for free resources.
+# People see this state for a deployment that is Preparing and waits for free resources, or for other work.
 QUEUED = "queued"
 # The status Completed covers several outcomes. People see these instead of it.
 ENDS = (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
@@ -205,7 +205,7 @@ def light(rows: QuerySet[Deployment]) -> QuerySet[Deployment]:
 
 
 def _waiting() -> Q:
-    return Q(status=Deployment.Status.PREPARING, queued_at__isnull=False)
+    return Q(Q(queued_at__isnull=False) | Q(awaits=True), status=Deployment.Status.PREPARING)
 
 
 def _ended() -> Q:
@@ -224,6 +224,8 @@ def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str
     )
     totals = Counter(arrays)
     for line in lines:
+        if line["status"] == Deployment.Status.PREPARING and line["count"] > line[QUEUED]:
+            line[QUEUED] = rows.filter(_waiting()).count()  # no index says which wait for other work
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})

@@ -42,6 +42,7 @@ def test_waiting_work_holds_no_room_outlasts_its_deadline_and_gets_the_results(s
     )
     third = deploy(site, ensemble("true", kind="task"), After=[{"Name": "second"}])
     assert reason(site, second) == "it waits until first has succeeded"
+    assert "Waiting" in site.cli("show", "second").stdout
     assert (site.json("resources")["allocated"], info(site, second)["Allocations"]) == (held, [])
     before = site.read(f"/deployments/{second}/")["deadline_at"]
 

@@ -182,7 +182,9 @@ class Head:
     @property
     def changeable(self) -> bool:
         """Whether the head offers Change."""
-        return self.may.change and not self.deployment.site and self.tab != "change"
+        return (
+            self.may.change and not (self.deployment.site or self.deployment.awaits) and self.tab != "change"
+        )
 
     @property
     def startable(self) -> bool:

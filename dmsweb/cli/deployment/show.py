@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 def state_word(deployment: answers.Deployment) -> str:
     """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
-    waits = bool(deployment.get("queue_place"))
+    waits = bool(deployment.get("queue_place") or deployment.get("awaits"))
     return deployment_word(deployment["status"], deployment.get("outcome") or "", queued=waits)
 
 

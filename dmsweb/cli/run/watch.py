@@ -118,6 +118,9 @@ class Watch:
 
     def _look(self) -> answers.DeploymentDetail:
         document = self.session.deployment(self.key)
+        if document.get("awaits") and document["status"] == "Preparing" and "awaits" not in self.said:
+            self.said.add("awaits")
+            self.session.output.log(document["reason"])
         if self.tty and document["status"] not in TERMINAL:
             if document["status"] == "Running" and not self.attached and not self.interrupts:
                 self._say_ports()
