@@ -73,6 +73,8 @@ def test_commands_exist(page: Path) -> None:
                 own = command.split(context, line.split()[at:])
                 assert not own.unknown, f"./dms{line}: {command.name} lacks one of {own.options}"
                 break
+            if any(one.type is click.UNPROCESSED for one in command.params) and command.name == "deploy":
+                break  # the fields of a template are its options
             if isinstance(command, click.Group) and WORD.match(word):
                 found = command.get_command(context, word)
                 assert found, f"./dms{line}: {command.name} has no command {word}"
