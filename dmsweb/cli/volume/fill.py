@@ -9,12 +9,10 @@ from urllib.parse import urlsplit
 import click
 
 from capabilities.rules.product import DMS
-from deployments.storage.image.rules import FETCH
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.volume import named, volume
-from dmsweb.cli.run.single import variables
 from dmsweb.cli.volume.sync import existing_or_new, on_machine
 
 MOUNTED: Final = "/volume"
@@ -66,8 +64,9 @@ def fill(
     yes: bool,
 ) -> None:
     """Deploy the task, print its log, and exit with its exit code."""
+    from deployments.storage.image.rules import FETCH  # they load the model of ensembles
     from dmsweb.cli.run.run import literal
-    from dmsweb.cli.run.single import ALLOCATION, NODE, Single
+    from dmsweb.cli.run.single import ALLOCATION, NODE, Single, variables
     from dmsweb.cli.run.watch import Watch
 
     if urlsplit(source).scheme not in ("https", "http", "s3", "hf"):
