@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -138,7 +138,12 @@ def run() -> list[Result]:
         )
         site.cli("template", "deploy", "workspace", *fields, "--wait")
         site.cli("ssh-config", "--file", f"{name}/config")
-        with _sshd(folder) as lines, (folder / "config").open("a", buffering=1) as config:
+        with (
+            ExitStack() as stack,
+            _sshd(folder) as lines,
+            (folder / "config").open("a", buffering=1) as config,
+        ):
+            stack.callback(site.cli, "delete", "box", "--stop")
             config.write(lines)
             timed("ssh", "-F", folder / "config", OURS, "true")
             before = _peak_mib()
