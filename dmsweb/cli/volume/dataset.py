@@ -99,7 +99,12 @@ def publish(
 
 
 @verb("datasets", help="List the datasets that you may mount, with their versions.", group=volume)
-@lists(LIST, "Datasets", paged=True, empty=f"no datasets; {DMS} volume publish NAME makes one of a volume")
+@lists(
+    "/dms/node/volume/list/datasets",
+    "Datasets",
+    paged=True,
+    empty=f"no datasets; {DMS} volume publish NAME makes one of a volume",
+)
 def datasets(item: answers.DatasetItem) -> Cells:
     return {
         "dataset": f"{item['Name']}@{item['Version']}",

@@ -42,7 +42,7 @@ on_machine = click.option(
 @verb("create", help="Create an empty volume. Deployments that mount it run on its machine.", group=volume)
 @click.argument("name")
 @on_machine
-@says(CREATE, Name="name", Node="node")
+@says("/dms/node/volume/create", Name="name", Node="node")
 def create(answer: answers.VolumeItem) -> str:
     return f"{answer['Name']} is on {answer['Node']}; {DMS} volume sync FOLDER {answer['Name']} fills it"
 

@@ -29,7 +29,7 @@ class Service:
         self.writers: list[asyncio.StreamWriter] = []
         self.port = self.site_port = 0
 
-    async def open(self, allocation_id: str, port: int, factory: Any) -> Any:
+    async def open(self, allocation_id: str, port: int, factory: Any, host="") -> Any:
         return await asyncio.get_running_loop().create_connection(factory, "127.0.0.1", self.port)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -109,7 +109,7 @@ class Ports:
     def __init__(self, ports: dict[int, int]) -> None:
         self._ports = ports
 
-    async def open(self, allocation_id: str, port: int, factory: Any) -> Any:
+    async def open(self, allocation_id: str, port: int, factory: Any, host="") -> Any:
         return await asyncio.get_running_loop().create_connection(factory, "127.0.0.1", self._ports[port])
 
 

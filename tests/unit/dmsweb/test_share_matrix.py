@@ -163,6 +163,7 @@ def behavior_probes(things: Things) -> dict[str, Probe]:
         "Key": "dms_0",
         "PublicKey": "x",
         "Client": "x",
+        "Host": "x",
     }
     found = {}
     for entry in REGISTRY:

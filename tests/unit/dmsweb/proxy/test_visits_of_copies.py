@@ -65,7 +65,7 @@ class Shop:
         while deployment_advance(self.row.pk) and not Allocation.objects.filter(**state).exists():
             assert worked(self.row)
 
-    async def open(self, key: str, port: int, factory: Any) -> Any:
+    async def open(self, key: str, port: int, factory: Any, host="") -> Any:
         row = await Allocation.objects.select_related("version").aget(pk=key)
         if row.status != "running" or row.name in self.closed:
             self.refused.set()

@@ -24,7 +24,7 @@ class Service:
         self.answers = list(answers)
         self.closed = 0
 
-    async def open(self, allocation_id, port, factory):
+    async def open(self, allocation_id, port, factory, host=""):
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, str):
             raise Unopened(answer, answer)
