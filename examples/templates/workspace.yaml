@@ -14,7 +14,6 @@ allocations:
       image: {{ image }}
       # It only waits, so any image with a shell will do.
       entrypoint: [sh, -c, "trap 'exit 0' TERM; while :; do sleep 3600 & wait; done"]
-      working_directory: {{ home_folder }}
       environment: {{ variables }}
       keep_container: true
     volume:

@@ -177,7 +177,17 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     host = f"{deployment.name if plain else deployment.pk[:12]}{SSH_SUFFIX}"
     if deployment.allocations.count() > 1:
         host = f"{found.name}.{host}"
-    response = show_tab(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC, ssh_host=host)
+    mounted = (one.mount_destination for one in found.declared.volumes)
+    folder = found.workload.working_directory or next(mounted, "/")
+    response = show_tab(
+        head,
+        "terminal",
+        allocation=found,
+        style_nonce=nonce,
+        exec_path=EXEC,
+        ssh_host=host,
+        ssh_folder=folder,
+    )
     response.style_nonce = nonce  # type: ignore[attr-defined]
     response.headers["Cache-Control"] = "no-store"
     return response
