@@ -8,7 +8,6 @@ from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import selectors as deployments
 from deployments.access.exec.services import EXEC
@@ -70,7 +69,7 @@ def _named(owner: Identity, key: str) -> Job:
                 raise
     if not found:
         missing = not_found("deployment or array", key)
-        missing.hint = f"submit it first; {DMS} ls and {DMS} array list show the names"
+        missing.hint = "submit it first, and give its name or its id"
         raise missing
     return max(found, key=lambda job: (job.owner_id == owner.pk, job.created_at))
 

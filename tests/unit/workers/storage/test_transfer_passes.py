@@ -244,7 +244,7 @@ def test_a_copy_stops_at_its_room_also_over_several_connections(pair: Pair) -> N
 
 
 def test_only_one_program_writes_to_a_copy(pair: Pair) -> None:
-    with ExitStack() as stack, pytest.raises(Fault, match="an earlier connection"):
+    with ExitStack() as stack, pytest.raises(Fault, match="another connection"):
         for _ in range(2):
             stack.enter_context(pair.end("receive"))
 
