@@ -341,7 +341,7 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
         expect(page.locator("#quota-own")).to_contain_text("of 50 deployments")
         fine("quota")
         page = window.open("/nodes/")
-        page.locator("main a[href^='/nodes/']").first.click()
+        page.locator("#nodes a.name").first.click()
         page.wait_for_url("**/nodes/*/")
         page.get_by_role("button", name="Drain").click()
         page.get_by_label("Reason").fill("a new disk")
