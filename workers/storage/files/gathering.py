@@ -30,7 +30,8 @@ def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
         if not allocation.declared.results:
             continue
         left, archive, called = results_left(allocation), results_of(allocation), allocation.deployment.name
-        lost = archive is None and (any(left.places) or not left.places)
+        wrote_none = bool(left.places) and not any(left.places)
+        lost = archive is None and not wrote_none
         if allocation.status == Allocation.Status.COMPLETED and (lost or left.held):
             why = "; ".join(left.left_out) or "they have not come, or are no longer kept"
             raise never(f"this site does not have all results of {called}: {why}")
