@@ -387,7 +387,7 @@ SEE: /dms/node/deployment/info/schedule /dms/node/deployment/list/schedules sche
 MANAGE: /dms/node/deployment/schedule/pause /dms/node/deployment/schedule/resume POST:schedules/<str:pk>/act/
 OWNER: /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run /dms/node/deployment/schedule/delete
 UNRELATED: /dms/node/deployment/schedule/set
-UNRELATED: /dms/node/deployment/array/new /dms/node/deployment/plan/template /dms/node/volume/create
+UNRELATED: /dms/node/deployment/array/new /dms/node/volume/create
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
 UNRELATED: /dms/notice/channel/add /dms/notice/delivery/again
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
