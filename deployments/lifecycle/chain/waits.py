@@ -123,7 +123,7 @@ def demand_possible(owner: Identity, wait: Wait, before: Job) -> None:
 
 def _demand_results(wait: Wait, before: Job) -> None:
     if wait.path and not any(spec.results for spec in ensemble_of(before.ensemble).allocations.values()):
-        raise never(f"{wait.name} keeps no results", "submit that one with --results PATH")
+        raise never(f"{wait.name} keeps no results", "submit that one with `results`, or name no path here")
 
 
 def never(fact: str, hint: str = "") -> Refusal:
