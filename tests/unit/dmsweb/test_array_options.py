@@ -13,7 +13,7 @@ from dmsweb.cli.main import run
     ("options", "fault"),
     [
         ("--array 9-1", "the range 9-1 has no index"),
-        ("--retries 2", "need --array or --array-file"),
+        ("--retries 2", "need --array, --array-file or --grid"),
         ("--array 1 --results a:b", "each task has a folder"),
         ("--array 1 --detach --into x", "excludes --into"),
         ("--array 1 --tty", "excludes --service and --tty"),

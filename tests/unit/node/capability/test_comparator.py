@@ -28,6 +28,7 @@ def test_each_part_is_better_equal_worse_or_unknown() -> None:
         "promises": "None",
         "balance": "None",
         "known": "Better",
+        "data": "Better",
     }
     assert (found["disk"].needed, found["disk"].available) == ("1 GiB", "512 MiB")
     assert compare(JOB, node).verdict == Verdict.WORSE

@@ -19,13 +19,13 @@ pytestmark = pytest.mark.django_db
 async def test_a_silent_site_holds_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
 
-    def silent(allocation: Allocation, port: int) -> site.Way:
+    def silent(allocation: Allocation, port: int, host) -> site.Way:
         go_on.wait(30)
         raise Unopened("unreachable", "it is silent")
 
     monkeypatch.setattr(site, "_ask", silent)
     there = Allocation(pk="there", node_id=uuid.uuid4())
-    waiting = [site.connect_at_site(there, port, asyncio.Protocol) for port in range(20)]
+    waiting = [site.connect_at_site(there, port, "", asyncio.Protocol) for port in range(20)]
     tried = asyncio.gather(*waiting, return_exceptions=True)
     try:
         for _ in range(3):

@@ -35,7 +35,7 @@ ACTED_ON = {
     "if_running": ("deployments/lifecycle/schedule/rules.py", "timing.if_running"),
     "if_missed": ("deployments/lifecycle/schedule/rules.py", "timing.if_missed"),
     "hours": ("deployments/lifecycle/version/hours.py", "timing.hours"),
-    "egress": ("deployments/access/firewall/selectors.py", "one.sealed"),
+    "egress": ("deployments/access/firewall/selectors.py", "one.egress"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
     "spread_evenly": ("deployments/spec/ensemble/copies.py", "ensemble.spread_evenly"),
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
