@@ -25,7 +25,6 @@ REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The same with Python in any case, for the site's own work on files. No ensemble can name it.
 WITH_PYTHON = "dms.local/files:1"
-NAMEABLE = (REFERENCE, FETCH)
 CONTENT_LABEL = "dms.content"
 MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
@@ -98,7 +97,7 @@ def demand_same_machine(client: APIClient, reference: str) -> None:
 
 
 def _layer(reference: str) -> Layer:
-    layer = (busybox_layer() if reference == REFERENCE else None) or machine_layer()
+    layer = (None if reference in (WITH_PYTHON, FETCH) else busybox_layer()) or machine_layer()
     if layer is None:
         raise DockerException(
             f"{reference} cannot be built: this machine has neither busybox nor a shell; install busybox-static"

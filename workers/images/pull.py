@@ -9,6 +9,7 @@ from pathlib import Path
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.storage.image.rules import FETCH
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
@@ -29,10 +30,8 @@ def obtain(
 ) -> None:
     """Make sure that the engine has `image`. ExecutorError names the cause, which is `stopped` after a cancellation."""
     if image.startswith(base_image.REPOSITORY):
-        if image not in base_image.NAMEABLE:
-            detail = (
-                f"image {image} does not exist; the reserved images are {' and '.join(base_image.NAMEABLE)}"
-            )
+        if image not in (nameable := (base_image.REFERENCE, FETCH)):
+            detail = f"image {image} does not exist; the reserved images are {' and '.join(nameable)}"
             raise ExecutorError(Cause.IMAGE_MISSING, detail)
         progress("building the image")
         with locked(lock_path), engine.errors(f"building the node's own image {image}", Cause.START_FAILED):
