@@ -153,7 +153,7 @@ def deployment_submit(
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),
             awaits=True if waits else None,
-            reason=waiting_reason(waits) if waits else "",
+            reason=waiting_reason(waits),
             queue_wanted=queue,
             queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
             deadline_at=now + timedelta(seconds=seconds),

@@ -37,7 +37,7 @@ def waits_for(owner: Identity, name: str, ensemble: Ensemble, asked: Sequence[Af
         >= NUMBERS.waiting_max
     ):
         text = f"{NUMBERS.waiting_max:,} deployments of {owner} wait for others, which is the limit"
-        raise Refusal("too_many_waiting", text, status=409, hint="an array counts as one")
+        raise Refusal("too_many_waiting", text, status=409, hint="submit many tasks as one array")
     waits = []
     for one in asked:
         if one.name == name:
