@@ -5,14 +5,14 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.support.engine import client
-from workers.images.base_files import libraries, machine_layer
+from workers.images.base_files import Layer, libraries, machine_layer
 
 # Some programs have gigabytes.
 PATIENCE_S = 900
@@ -32,18 +32,32 @@ def from_pypi(folder: Path, *packages: str) -> None:
     install(folder, *pip, str(folder), *packages)
 
 
+def script(path: Path, text: str) -> None:
+    """Write a program."""
+    path.write_text(text)
+    path.chmod(0o755)
+
+
+def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> Layer:
+    """Return the machine's shell, Python and these programs, with the libraries that they and the folders need."""
+    layer = machine_layer()
+    assert layer is not None
+    paths = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
+    for name, program in paths.items():
+        layer.copy(program, f"usr/bin/{name}")
+    patterns = ("**/*.so*", "**/*.node", "bin/*")
+    binaries = {path.resolve() for folder in folders for pattern in patterns for path in folder.glob(pattern)}
+    for library in libraries([*paths.values(), *binaries]):
+        if not any(map(library.is_relative_to, folders)):
+            layer.copy(library)
+    layer.link("bin/python", "/bin/python3")
+    return layer
+
+
 @contextmanager
 def image(tag: str, folder: Path, dockerfile: str, *programs: str) -> Iterator[str]:
     """Build an image from a folder, with these programs of the machine. At the end, nothing of it is left."""
-    layer = machine_layer()
-    assert layer is not None
-    found = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
-    for name, program in found.items():
-        layer.copy(program, f"usr/bin/{name}")
-    for library in libraries([*found.values(), *folder.rglob("*.so*"), *folder.rglob("*.node")]):
-        if folder not in library.parents:
-            layer.copy(library)
-    layer.link("bin/python", "/bin/python3")
+    layer = layer_for([folder], programs)
     (folder / "Dockerfile").write_text(f"FROM dms-test/machine-of-programs:1\n{dockerfile}")
     engine = client()
     engine.api.timeout = PATIENCE_S

@@ -77,6 +77,12 @@ def _conda_forge(name: str) -> Callable[[], str]:
     return check
 
 
+def _micromamba() -> str:
+    if not (program := shutil.which("micromamba")):
+        raise Missing("micromamba is not installed (conda-forge has it)")
+    return program
+
+
 def _docker() -> str:
     import docker
     from docker.errors import DockerException
@@ -231,6 +237,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "sftp-server": _file("/usr/lib/openssh/sftp-server", package="openssh-sftp-server"),
     "minio": _conda_forge("minio"),
     "caddy": _program("caddy", package="caddy"),
+    "micromamba": _micromamba,
     "debootstrap": _program("debootstrap", package="debootstrap"),
     "compose": _program("docker-compose", package="docker-compose"),
     "compose_5": _conda_forge("docker-compose"),

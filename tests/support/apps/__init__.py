@@ -1,0 +1,1 @@
+"""The real programs of the templates, in images that are laid out like those of their makers."""

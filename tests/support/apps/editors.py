@@ -1,0 +1,46 @@
+"""The programs in which people write code. None of them asks for news or updates."""
+
+from __future__ import annotations
+
+from tests.support.apps.image import Image, user
+from tests.support.apps.installed import Conda
+
+JUPYTER_SETTINGS = """c.ServerApp.ip = ""
+c.ServerApp.open_browser = False
+c.LabApp.news_url = None
+c.LabApp.check_for_updates_class = "jupyterlab.NeverCheckForUpdate"
+c.LabApp.extension_manager = "readonly"
+"""
+JUPYTERLAB = Image(
+    official="quay.io/jupyter/scipy-notebook:2026-07-28",
+    contents=(Conda(("jupyterlab=4.6.4", "python=3.13", "tini")),),
+    files={
+        "/usr/local/bin/start-notebook.py": '#!/bin/sh\nexec jupyter lab "$@"\n',
+        "/etc/jupyter/jupyter_server_config.py": JUPYTER_SETTINGS,
+    },
+    layout=f"""{user("jovyan", 1000, 100)}
+USER 1000
+WORKDIR /home/jovyan
+RUN mkdir work
+ENV HOME=/home/jovyan SHELL=/bin/bash JUPYTER_PORT=8888
+EXPOSE 8888
+ENTRYPOINT ["tini", "-g", "--"]
+CMD ["start-notebook.py"]
+""",
+)
+
+START_CODE_SERVER = '#!/bin/sh\nexec code-server --disable-telemetry --disable-update-check "$@"\n'
+CODE_SERVER = Image(
+    official="codercom/code-server:4.133.0",
+    contents=(Conda(("code-server=4.114.0",)),),
+    files={"/usr/bin/entrypoint.sh": START_CODE_SERVER},
+    layout=f"""{user("coder", 1000, 1000)}
+USER 1000
+WORKDIR /home/coder
+ENV USER=coder EXTENSIONS_GALLERY={{}}
+EXPOSE 8080
+ENTRYPOINT ["/usr/bin/entrypoint.sh", "--bind-addr", "0.0.0.0:8080", "."]
+""",
+)
+
+DEBIAN = Image(official="debian:13", layout='CMD ["bash"]\n')

@@ -1,0 +1,131 @@
+"""Programs and models from package registries, in a cache that all checkouts of a user share."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+import sys
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from pathlib import Path
+from typing import ClassVar
+
+from huggingface_hub import hf_hub_download
+
+from tests.support.programs import from_pypi, install
+from tests.support.require import require
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "dms-test-programs")
+MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+MODEL_FILES = (
+    "config.json",
+    "generation_config.json",
+    "merges.txt",
+    "model.safetensors",
+    "special_tokens_map.json",
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "vocab.json",
+)
+GGUF_FILE = "/models/smollm2-Q8_0.gguf"
+
+
+class Installed(ABC):
+    """Files that are made once. The fields of a subclass name them in the cache."""
+
+    # Their folder in an image, without the first slash.
+    place: ClassVar[str]
+
+    @abstractmethod
+    def fill(self, folder: Path) -> None:
+        """Make the folder with its files."""
+
+    @property
+    def key(self) -> str:
+        """The name in the cache."""
+        return f"{type(self).__name__.lower()}-{hashlib.sha256(repr(self).encode()).hexdigest()[:12]}"
+
+    def root(self) -> Path:
+        """Return the folder that has the files under `place`. The first caller makes them, and others wait."""
+        root, unfinished = CACHE / self.key, CACHE / f"{self.key}.unfinished"
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with (CACHE / f"{self.key}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not root.exists():
+                shutil.rmtree(unfinished, ignore_errors=True)
+                self.fill(unfinished / self.place)
+                unfinished.rename(root)
+        return root
+
+    def folder(self) -> Path:
+        """Return the folder of the files on this machine."""
+        return self.root() / self.place
+
+
+@dataclass(frozen=True)
+class Conda(Installed):
+    """An environment from conda-forge. `without` has patterns of files that the tests do not need."""
+
+    place = "opt/conda"
+    packages: tuple[str, ...]
+    without: tuple[str, ...] = ()
+
+    def fill(self, folder: Path) -> None:
+        create = (require("micromamba"), "create", "--yes", "--quiet", "--channel", "conda-forge")
+        prefixes = ("--prefix", str(folder), "--relocate-prefix", f"/{self.place}")
+        install(folder.parent, *create, *prefixes, *self.packages)
+        _delete(folder, ("include", "share/doc", "share/man", "share/terminfo", *self.without))
+
+
+@dataclass(frozen=True)
+class PyPI(Installed):
+    """Packages for this machine's Python. `without` has patterns of files that the tests do not need."""
+
+    place = "opt/packages"
+    packages: tuple[str, ...]
+    without: tuple[str, ...] = ()
+    python: str = sys.implementation.cache_tag
+
+    def fill(self, folder: Path) -> None:
+        from_pypi(folder, *self.packages)
+        _delete(folder, self.without)
+        for command in filter(Path.is_file, folder.glob("bin/*")):
+            command.write_bytes(command.read_bytes().replace(os.fsencode(sys.executable), b"/bin/python3", 1))
+
+
+@dataclass(frozen=True)
+class HubModel(Installed):
+    """A language model as the client of Hugging Face keeps it."""
+
+    place = "root/.cache/huggingface"
+    name: str = MODEL
+
+    def fill(self, folder: Path) -> None:
+        for file in MODEL_FILES:
+            hf_hub_download(self.name, file, cache_dir=folder / "hub")
+
+
+@dataclass(frozen=True)
+class Gguf(Installed):
+    """That model as `GGUF_FILE`, for llama.cpp and Ollama."""
+
+    place = "models"
+    source: HubModel = HubModel()
+    library: PyPI = PyPI(("gguf==0.19.0",))
+
+    def fill(self, folder: Path) -> None:
+        (snapshot,) = self.source.folder().glob("hub/*/snapshots/*")
+        python = ("env", f"PYTHONPATH={self.library.folder()}", sys.executable, "-P")
+        converter = Path(__file__).with_name("to_gguf.py")
+        install(folder, *python, str(converter), str(snapshot), Path(GGUF_FILE).name)
+
+
+def _delete(folder: Path, patterns: tuple[str, ...]) -> None:
+    for pattern in patterns:
+        for path in list(folder.glob(pattern)):
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
