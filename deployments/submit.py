@@ -18,6 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
+from deployments.access.open.claims import addresses_claim, refuse_second_claim
 from deployments.access.open.publishing import publications_pass_on
 from deployments.billing.cost.services.cover import demand_contracts, demand_room_under
 from deployments.given import Given, completed, read_given, with_runtime
@@ -48,6 +49,7 @@ from deployments.spec.ensemble.copies import writer_warnings
 from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.standby import data_warnings
 from deployments.storage.files.services import demand_bundles
+from deployments.storage.secret.generating import secrets_generate
 from deployments.storage.secret.services import demand_secrets
 from deployments.storage.volume.places import request_for
 from deployments.storage.volume.services import refuse_second_writer
@@ -125,6 +127,7 @@ def deployment_submit(
     waits = waits_for(owner, called, config, after)
     if not replace_same:
         refuse_second_writer(owner, called, config)
+        refuse_second_claim(owner, called, config)
     volumes = volumes_told(owner, config, called)
     demand = demand_of(config)
     with transaction.atomic():
@@ -162,6 +165,8 @@ def deployment_submit(
         )
         record(deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status)
         deployment.waits.add(*waits, bulk=False)
+        secrets_generate(deployment, config, now)
+        addresses_claim(deployment, config)
         notices_record(deployment, config, bounded, given.parsed)
         for told in volumes:
             record(deployment, EventKind.NOTICE, told.sentence, volume=told.document())

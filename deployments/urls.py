@@ -9,6 +9,7 @@ from deployments.lifecycle.allocation import views as allocation_views
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.moving import deployment_move
+from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
 from deployments.pages.tabs import hook, network
 from deployments.pages.tabs import views as tabs
@@ -37,6 +38,8 @@ urlpatterns = [
     path("new/", form_views.deployment_new, name="deployment-new"),
     path("check/", form_views.deployment_check, name="deployment-check"),
     path("new/summary/", form_views.deployment_summary, name="deployment-summary"),
+    path("new/apps/", gallery.gallery, name="template-gallery"),
+    path("new/apps/<str:catalogue>/<str:name>", gallery.logo, name="template-logo"),
     path("templates/", template_add, name="template-add"),
     *OF_ARRAYS,
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),

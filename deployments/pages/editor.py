@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble import parse
 from deployments.spec.translate import Translation, services_of, translate
 from node.machine.services.ports import lowest_port
+
+
+def site_numbers() -> Numbers:
+    """Return the numbers for a translation, with the ports that this site offers."""
+    return replace(NUMBERS, port_own_from=lowest_port())
 
 
 def translated(source: str, project: str = "") -> Translation | None:
@@ -22,8 +27,7 @@ def translated(source: str, project: str = "") -> Translation | None:
     services = services_of(source)
     if services is None:
         return None
-    numbers = replace(NUMBERS, port_own_from=lowest_port())
-    return translate(source, project=project or "-".join(services)[:NAME_MAX], numbers=numbers)
+    return translate(source, project=project or "-".join(services)[:NAME_MAX], numbers=site_numbers())
 
 
 def converted(source: str, project: str = "") -> str:

@@ -71,7 +71,7 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     tokens = ServiceToken.objects.filter(
         address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now
     )
-    names = _labels(ensemble)
+    names = labels_of(ensemble)
     former = tokens.exclude(deployment=new).select_related("address", "deployment")
     if moved := [one.pk for one in former if one.address.service in names and succeeds(one.deployment)]:
         ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
@@ -102,7 +102,7 @@ def _of_former_versions(
     new: Deployment, ensemble: Ensemble, now: datetime
 ) -> Iterator[tuple[WebAddress, Deployment, Identity]]:
     """Yield the public addresses of its name that fit the ensemble, each with its deployment and its publisher."""
-    names = _labels(ensemble)
+    names = labels_of(ensemble)
     rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
     for address in rows.exclude(deployment=new):
         old, publisher = address.deployment, address.published_by
@@ -110,7 +110,7 @@ def _of_former_versions(
             yield address, old, publisher
 
 
-def _labels(ensemble: Ensemble) -> dict[str, str]:
+def labels_of(ensemble: Ensemble) -> dict[str, str]:
     """Return `node.name` for the names of all allocations and services. A service is where its first copy is."""
     found: dict[str, str] = {}
     for node in ensemble.nodes.values():
@@ -125,7 +125,7 @@ def publications_follow(deployment: Deployment) -> None:
 
     Otherwise a later service of the same name would be open at once.
     """
-    labels = _labels(ensemble_in(deployment.version_id))
+    labels = labels_of(ensemble_in(deployment.version_id))
     tokens = ServiceToken.objects.filter(deployment=deployment)
     for address in addresses().filter(Q(deployment=deployment) | Q(pk__in=tokens.values("address"))):
         if label := labels.get(address.service):

@@ -5,8 +5,9 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
+from collections.abc import Mapping
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from capabilities.rules.refusal import Refusal
 
@@ -24,6 +25,36 @@ PIECE_BYTES: Final = 262_144
 LABEL_MAX: Final = 40
 # At least two labels, of which the last one has a letter: an IP address is no domain.
 DOMAIN: Final = re.compile(r"(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+(?=[0-9-]*[a-z])[a-z0-9-]{2,63}")
+# The key in `metadata` with the web addresses that the programs were told: `NAME=SERVICE:PORT` for each.
+CLAIMS: Final = "web_addresses"
+CLAIMS_MAX: Final = 16
+_CLAIM: Final = re.compile(r"([a-z0-9-]{1,63})=([\w.-]{1,63}):([1-9][0-9]{0,4})")
+
+
+class ServicePort(NamedTuple):
+    """A port inside a service."""
+
+    service: str
+    port: int
+
+
+class Claim(NamedTuple):
+    """The name of a web address, and the address as a browser has it."""
+
+    name: str
+    url: str
+
+
+def claims_written(claims: Mapping[ServicePort, Claim]) -> dict[str, str]:
+    """Return the `metadata` of an ensemble that relies on these addresses."""
+    words = (f"{claim.name}={service}:{port}" for (service, port), claim in claims.items())
+    return {CLAIMS: " ".join(words)} if claims else {}
+
+
+def claims_in(metadata: Mapping[str, str]) -> dict[ServicePort, str]:
+    """Return the names of the addresses on which an ensemble relies. `metadata` is free text: others do not count."""
+    words = filter(None, map(_CLAIM.fullmatch, metadata.get(CLAIMS, "").split()[:CLAIMS_MAX]))
+    return {ServicePort(word[2], int(word[3])): word[1] for word in words}
 
 
 def names_for(deployment: str, allocation: str, port: int) -> list[str]:

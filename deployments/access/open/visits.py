@@ -48,11 +48,15 @@ def address_of(allocation: Allocation, port: int) -> WebAddress:
 
 def _free_name(deployment: str, allocation: str, port: int) -> str:
     names = names_for(deployment, allocation, port)
+    return next(iter(free_names(names)), f"{names[0]}-{secrets.token_hex(4)}")
+
+
+def free_names(names: list[str]) -> list[str]:
+    """Return those of the names that a new web address can get."""
     # A host of the site itself may be below the same domain.
     taken = {host.partition(".")[0] for host in own_hosts()}
     taken |= set(WebAddress.objects.filter(name__in=names).values_list("name", flat=True))
-    free = [name for name in names if name not in taken]
-    return free[0] if free else f"{names[0]}-{secrets.token_hex(4)}"
+    return [name for name in names if name not in taken]
 
 
 def allocation_at(address: WebAddress) -> Allocation | None:

@@ -13,6 +13,7 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import gate
+from deployments.access.open.claims import addresses_claim
 from deployments.engine.advance import locked
 from deployments.engine.update.changes import change_to, refuse_change, refuse_leaving_volumes
 from deployments.engine.wishes import deployment_start
@@ -32,6 +33,7 @@ from deployments.rules import states
 from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.copies import names_adopted
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.secret.generating import secrets_generate
 from deployments.storage.volume.places import names_mounted
 from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import Told, volumes_told
@@ -140,6 +142,8 @@ def change_apply(
         version = version_next(
             deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores
         )
+        secrets_generate(deployment, ensemble, now)
+        addresses_claim(deployment, ensemble)
         told = [] if deployment.status in states.TERMINAL else change.volumes  # a start tells them itself
         change_to(deployment, version, name=author.name, now=now, canary=canary, deadline_s=deadline_s)
         notices_record(

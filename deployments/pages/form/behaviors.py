@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from django.conf import settings
 from pydantic import Field
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.pages.form.draft import Draft, offered
-from deployments.spec.template.rules import Kind
+from deployments.pages.form.draft import Draft, in_fields, named, offered, renewed
+from deployments.selectors import visible_to
+from deployments.spec.template.catalogue import Card
+from deployments.spec.template.library import OWN, cards, matching
+from deployments.spec.template.rules import Kind, Template, some_of
 from node.actors.registry import Call, behavior
-from node.actors.rules.message import Empty, Message
+from node.actors.rules.message import Message
 
 
 class FieldView(Message):
@@ -18,6 +23,7 @@ class FieldView(Message):
     label: str = Field(alias="Label")
     kind: Kind = Field(alias="Kind")
     default: str = Field(alias="Default")
+    required: bool = Field(alias="Required")
     description: str = Field(alias="Description")
 
 
@@ -26,7 +32,22 @@ class TemplateView(Message):
 
     name: str = Field(alias="Name")
     about: str = Field(alias="About")
-    fields: list[FieldView] = Field(alias="Fields")
+    group: str = Field(alias="Group")
+    allowances: list[str] = Field(alias="Allowances", description="Those that a compose template needs.")
+    obstacle: str = Field(alias="Obstacle", description="Why it cannot work here; empty if it can.")
+    fields: list[FieldView] = Field(
+        alias="Fields", description="Those of a catalogue's template come only for `Name`."
+    )
+
+
+class TemplatesRequest(Message):
+    """One template, or those that match."""
+
+    name: str = Field("", alias="Name", max_length=200)
+    search: str = Field(
+        "", alias="Search", max_length=200, description="Words in its name, description or tags."
+    )
+    group: str = Field("", alias="Group", max_length=200)
 
 
 class TemplatesResponse(Message):
@@ -42,46 +63,96 @@ class FillRequest(Message):
     values: dict[str, str] = Field(
         default_factory=dict, alias="Values", description="As typed into the form."
     )
+    update: bool = Field(
+        False,
+        alias="Update",
+        description="The other fields keep the values of the caller's deployment of the same name.",
+    )
 
 
 class FillResponse(Message):
     """The text to deploy."""
 
     ensemble: str = Field(alias="Ensemble")
+    addresses: list[str] = Field(
+        alias="Addresses", description="The web addresses that its programs are told."
+    )
+    allowances: list[str] = Field(alias="Allowances", description="Those that a compose template needs.")
+    differences: list[str] = Field(
+        alias="Differences", description="What works otherwise than its compose file says."
+    )
 
 
-@behavior("/dms/node/deployment/list/templates", request=Empty, response=TemplatesResponse)
-def templates_list(call: Call, request: Empty) -> TemplatesResponse:
+@behavior("/dms/node/deployment/list/templates", request=TemplatesRequest, response=TemplatesResponse)
+def templates_list(call: Call, request: TemplatesRequest) -> TemplatesResponse:
     """List the templates for new deployments."""
-    views = [
-        TemplateView(
-            name=template.name,
-            about=template.about,
-            fields=[
-                FieldView(
-                    name=one.name,
-                    label=one.label,
-                    kind=one.kind,
-                    default=one.default,
-                    description=one.description,
-                )
-                for one in template.fields
-            ],
-        )
-        for template in offered().values()
-    ]
-    return TemplatesResponse(templates=views)
+    if request.name:
+        template = _template(request.name)
+        return TemplatesResponse(templates=[_view(Card.of(template), template)])
+    ours, matches = offered(), matching(cards(settings.DMS_HOME.path(OWN)), request.search)
+    listed = (card for card in matches if request.group.lower() in ("", card.group))
+    return TemplatesResponse(templates=[_view(card, ours.get(card.name)) for card in listed])
 
 
 @behavior("/dms/node/deployment/plan/template", request=FillRequest, response=FillResponse)
 def template_fill(call: Call, request: FillRequest) -> FillResponse:
     """Return the ensemble that a template yields with these values. Nothing is deployed."""
-    if (template := offered().get(request.name)) is None:
-        raise not_found("template", request.name)
+    template = _template(request.name)
     if unknown := sorted(request.values.keys() - template.defaults.keys()):
         text, hint = (
             f"{template.name} has no field {unknown[0][:60]!r}",
             f"it has {', '.join(template.defaults)}",
         )
         raise Refusal("invalid_value", text, status=422, hint=hint)
-    return FillResponse(ensemble=Draft(template, template.defaults | request.values).ensemble())
+    draft = Draft(call.invoker, template, template.defaults | request.values)
+    if request.update:
+        draft = _as_deployed(draft).changed(request.values)
+    return FillResponse(
+        ensemble=draft.ensemble(),
+        addresses=list(draft.filled.urls),
+        allowances=list(draft.filled.allowances),
+        differences=list(draft.filled.differences),
+    )
+
+
+def _as_deployed(draft: Draft) -> Draft:
+    """Return the template with the values of the owner's deployment that has the draft's name."""
+    owner, name = draft.owner, draft.values.get("name", "")
+    rows = visible_to(owner).filter(owner=owner, name=name, site="")
+    if (deployment := rows.order_by("-created_at").first()) is None:
+        raise not_found("deployment", name)
+    deployed = renewed(owner, deployment.source) or in_fields(owner, deployment.source, draft.template.name)
+    if deployed is None or deployed.template.name != draft.template.name:
+        said = f"the text of {name} is not one of the template {draft.template.name}"
+        raise Refusal("invalid_value", said, status=422, hint=f"{DMS} apply changes any deployment")
+    return deployed.changed({"name": name})
+
+
+def _template(name: str) -> Template:
+    if template := named(name):
+        return template
+    refusal = not_found("template", name)
+    similar = [card.name for card in matching(cards(settings.DMS_HOME.path(OWN)), name)]
+    refusal.hint = f"the site has {some_of(similar)}" if similar else f"{DMS} site template show lists all"
+    raise refusal
+
+
+def _view(card: Card, template: Template | None) -> TemplateView:
+    return TemplateView(
+        name=card.name,
+        about=card.about,
+        group=card.group,
+        allowances=list(card.verdict.allowances),
+        obstacle=card.verdict.obstacle,
+        fields=[
+            FieldView(
+                name=field.name,
+                label=field.label,
+                kind=field.kind,
+                default=field.default,
+                required=field.required,
+                description=field.description,
+            )
+            for field in (template.fields if template else ())
+        ],
+    )

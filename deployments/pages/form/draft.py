@@ -7,17 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from django.conf import settings
 from django.http import QueryDict
 
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.pages.editor import converted
+from deployments.access.open.claims import addresses_foreseen
+from deployments.pages.editor import converted, site_numbers
 from deployments.pages.form import rules
 from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.text.editing import data_of, top_of, with_values
-from deployments.spec.template.library import FIRST, OWN, templates
+from deployments.spec.template.compose.filling import Filled, Verdict, filled, verdict_of
+from deployments.spec.template.library import FIRST, OWN, template_named, templates
+from deployments.spec.template.origin import origin_line, origin_of
 from deployments.spec.template.rules import FOLDER, Kind, Template, fill, read
 
 PREFIX = "field-"
@@ -29,6 +33,11 @@ def offered() -> dict[str, Template]:
     return templates(settings.DMS_HOME.path(OWN))
 
 
+def named(name: str) -> Template | None:
+    """Return a template, also one of a catalogue."""
+    return template_named(settings.DMS_HOME.path(OWN), name)
+
+
 @dataclass(frozen=True)
 class Draft:
     """The state of the page. With a `text`, that counts, and the fields only wait for somebody to return to them.
@@ -36,6 +45,7 @@ class Draft:
     `machine` is the peer id of the machine on which all of a text shall run.
     """
 
+    owner: Identity
     template: Template
     values: Mapping[str, str] = field(default_factory=dict)
     size: str = rules.CUSTOM
@@ -64,12 +74,23 @@ class Draft:
 
     def source(self) -> str:
         """Return the text to deploy. Raise Refusal `invalid_value`, which names the field."""
-        if self.text is not None:
-            return self.text
+        return self.filled.text if self.text is None else self.text
+
+    @property
+    def verdict(self) -> Verdict:
+        """The allowances that its template needs, or why that cannot work here."""
+        return verdict_of(self.template)
+
+    @cached_property
+    def filled(self) -> Filled:
+        """The ensemble that the fields yield. Raises Refusal."""
+        if self.template.head:
+            made = filled(self.template, self.values, partial(addresses_foreseen, self.owner), site_numbers())
+            return replace(made, text=origin_line(self.owner.did, self.template, self.values) + made.text)
         values = rules.completed(self.values) if self.template.name == FIRST else dict(self.values)
         if name := rules.first_of(self.template, Kind.VARIABLES):
             values[name] = rules.with_secrets(values[name], self.secrets)
-        return fill(self.template, values)
+        return Filled(fill(self.template, values))
 
     def ensemble(self) -> str:
         """Return the source as an ensemble, on the chosen machine. Raise Refusal."""
@@ -105,42 +126,57 @@ class Draft:
         return replace(self, secrets=tuple(dict.fromkeys((*self.secrets, name))))
 
 
-def _with_values(template: Template, values: Mapping[str, str]) -> Draft:
-    draft = Draft(template, {FOLDER: "", **values}, rules.size_in(template, values))
+def _with_values(owner: Identity, template: Template, values: Mapping[str, str]) -> Draft:
+    draft = Draft(owner, template, {FOLDER: "", **values}, rules.size_in(template, values))
     if name := rules.first_of(template, Kind.VARIABLES):
         rest, secrets = rules.without_secrets(values[name])
         return replace(draft.changed({name: rest}), secrets=secrets)
     return draft
 
 
-def begun(name: str = "") -> Draft:
+def begun(owner: Identity, name: str = "") -> Draft:
     """Return the draft with which a template begins; that of the first template for an unknown name."""
-    found = offered()
-    template = found.get(name) or found.get(FIRST)
+    template = named(name or FIRST) or named(FIRST)
     if template is None:  # no templates are installed
-        return Draft(Template(name="", title="", about="", text=""), text="")
-    return _with_values(template, template.defaults)
+        return Draft(owner, Template(name="", title="", about="", text=""), text="")
+    return _with_values(owner, template, template.defaults)
 
 
-def in_fields(text: str, first: str = "") -> Draft | None:
+def renewed(owner: Identity, text: str) -> Draft | None:
+    """Return the compose template of a text as it is today, with the values of that text; None if it has none."""
+    if (origin := origin_of(owner.did, text)) is None or (template := named(origin.template)) is None:
+        return None
+    values = {name: origin.values.get(name, default) for name, default in template.defaults.items()}
+    return _with_values(owner, template, values)
+
+
+def in_fields(owner: Identity, text: str, first: str = "") -> Draft | None:
     """Return the fields that yield this text; None if no template has such. The template `first` is preferred."""
+    if draft := renewed(owner, text):
+        return draft if not draft.fault and draft.source().splitlines() == text.splitlines() else None
     for template in sorted(offered().values(), key=lambda one: one.name != first):
-        if (values := read(template, text)) is not None:
-            return _with_values(template, values)
+        if not template.head and (values := read(template, text)) is not None:
+            return _with_values(owner, template, values)
     return None
 
 
-def posted(data: QueryDict) -> Draft:
+def posted(owner: Identity, data: QueryDict) -> Draft:
     """Return the draft in a request of the page. Raise Refusal if its fields belong to a template that is gone."""
     name, text = data.get("template", ""), None if data.get("mode") == FORM else data.get("source", "")
-    template = offered().get(name)
+    template = named(name)
     if template is None:
         if text is None:
             raise Refusal("not_found", f"the site no longer has the template {name[:60]!r}", status=404)
-        return replace(begun(), text=text, machine=data.get("on", ""))
+        return replace(begun(owner), text=text, machine=data.get("on", ""))
+    if text is None and data.get("commit", template.commit) != template.commit:
+        raise Refusal(
+            "conflict", f"the template {template.name} has just changed", status=409, hint="choose it again"
+        )
     values = {key: data.get(PREFIX + key, "") for key in (*template.defaults, FOLDER)}
     size = next((one for one in rules.sizes_of(template) if one.key == data.get("size")), None)
     if size:
         values |= rules.amounts_in(template, size)
     secrets = tuple(dict.fromkeys(data.getlist("secret")))
-    return Draft(template, values, size.key if size else rules.CUSTOM, secrets, text, data.get("on", ""))
+    return Draft(
+        owner, template, values, size.key if size else rules.CUSTOM, secrets, text, data.get("on", "")
+    )

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlencode
 
+from django.conf import settings
 from django.http import HttpRequest
 from django.utils import timezone
 
@@ -27,7 +28,7 @@ from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.keywords import keywords
 from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
-from deployments.spec.template.library import FIRST
+from deployments.spec.template.library import FIRST, OWN, catalogued
 from deployments.spec.template.rules import FOLDER, MORE, Field, Kind, Template
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import names_there
@@ -142,6 +143,9 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
     context: dict[str, object] = {
         "tiles": tiles[:TILES],
         "more_tiles": tiles[TILES:],
+        "more_count": sum(not tile.template.catalogue for tile in tiles)
+        + len(catalogued(settings.DMS_HOME.path(OWN)))
+        - TILES,
         "may_deploy": may(identity, NEW),
         "may_array": may(identity, ARRAY_NEW),
         "may_set_secret": may(identity, SECRET_SET),
@@ -166,6 +170,7 @@ def _tiles(draft: Draft) -> list[Tile]:
     """Return all templates. The chosen one is among the first, which are in view."""
     order = {name: number for number, name in enumerate(ICONS)}
     found = sorted(offered().values(), key=lambda one: order.get(one.name, len(order)))
+    found += [draft.template] if draft.template.catalogue else []
     if draft.template in found[TILES:]:
         found.remove(draft.template)
         found.insert(TILES - 1, draft.template)
@@ -184,7 +189,7 @@ def _rows(draft: Draft, *, sent: bool) -> dict[str, object]:
             groups["amounts" if one in amounts else group].append(Row(one, draft.values[one.name], own))
     in_view = len(groups["first"]) + len(groups["files"]) + bool(amounts) + bool(where)
     secret_field = draft.values.get(rules.first_of(template, Kind.SECRET))
-    folder_in_view = in_view + (secret_field is not None) < ROWS_OPEN
+    folder_in_view = not template.head and in_view + (secret_field is not None) < ROWS_OPEN
     changed = any(row.fault or row.value.strip() != row.field.default for row in groups["more"])
     return {
         "rows": groups,

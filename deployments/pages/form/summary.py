@@ -32,6 +32,7 @@ from deployments.placement.services.choice import price_offered
 from deployments.rules.reasons import sentence
 from deployments.spec.ensemble import Problem, parse
 from deployments.spec.ensemble.secrets import names_in
+from deployments.storage.secret.rules.generated import is_generated
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import Told, volumes_told
 from node.capability.rules.money import Total, money_or_none
@@ -162,7 +163,8 @@ class Planner:
             notes = [_note(one, lines=draft.text is not None) for one in errors]
             return Summary(Fit.WRONG, notes[:NOTES_MAX] or [Note(refusal.detail, refusal.hint)])
         found, ensemble = self._placed(made), made.trial.ensemble
-        if missing := sorted(names_in(ensemble) - usable_by(self.owner).found.keys()):
+        unknown = names_in(ensemble) - usable_by(self.owner).found.keys()
+        if missing := sorted(name for name in unknown if not is_generated(name)):
             return replace(found, fit=Fit.WRONG, missing_secrets=missing)
         return found
 

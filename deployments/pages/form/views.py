@@ -19,7 +19,7 @@ from deployments.lifecycle.schedule.rules import same_times
 from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
 from deployments.pages.editor import problems_of, translated
 from deployments.pages.examples import examples
-from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
+from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted, renewed
 from deployments.pages.form.many import ARRAY_NEW, Many, lines_in
 from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
 from deployments.pages.form.repository import text_of_repository
@@ -58,7 +58,7 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
         return _begin(request)
     form = request.POST
     try:
-        draft = posted(form)
+        draft = posted(identity_of(request), form)
     except Refusal as refusal:
         messages.error(request, refusal.told)
         return redirect(request.path)
@@ -79,7 +79,7 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
 def deployment_summary(request: HttpRequest) -> HttpResponse:
     """Return the parts of the page that answer the form as it is now."""
     try:
-        draft = posted(request.POST)
+        draft = posted(identity_of(request), request.POST)
     except Refusal as refusal:
         return HttpResponse(refusal.told, status=refusal.status, content_type="text/plain")
     return render(
@@ -118,9 +118,9 @@ def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[
 
 
 def _begin(request: HttpRequest) -> HttpResponse:
-    query, draft = request.GET, begun(request.GET.get("template", "")).on(request.GET.get("on", ""))
+    query, identity = request.GET, identity_of(request)
+    draft = begun(identity, query.get("template", "")).on(query.get("on", ""))
     if again := query.get("again"):
-        identity = identity_of(request)
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
         rows = (
             visible_to(identity)
@@ -129,14 +129,18 @@ def _begin(request: HttpRequest) -> HttpResponse:
         )
         row = get_object_or_404(rows, pk=again)
         runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stopping
-        fields = in_fields(row.source)
+        newest = renewed(identity, row.source)
+        fields = newest if "newest" in query else in_fields(identity, row.source)
         draft = (
             fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
         )
         # The copy belongs to no team, so it needs the choice itself to stay on this site.
         stays = bool(allowed_sites_for(row.owner, Machines(row.machines), row.team_id).own_only)
         return _shown(
-            request, draft, Options(name=row.name if runs else "", replace=runs, own_machines=stays)
+            request,
+            draft,
+            Options(name=row.name if runs else "", replace=runs, own_machines=stays),
+            outdated=row.pk if newest and not fields else "",
         )
     if key := query.get("schedule"):
         return _of_schedule(request, draft, key)
@@ -150,7 +154,7 @@ def _begin(request: HttpRequest) -> HttpResponse:
 def _of_schedule(request: HttpRequest, draft: Draft, key: str) -> HttpResponse:
     """Show the ensemble of one of the person's schedules, to replace it. Times that its text has stay there."""
     row = get_object_or_404(identity_of(request).schedules.filter(service=None, one_off={}), pk=key)
-    fields, written = in_fields(row.source), parse(row.source).ensemble
+    fields, written = in_fields(identity_of(request), row.source), parse(row.source).ensemble
     draft = fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
     options = Options(
         name=row.name,
@@ -178,10 +182,10 @@ def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
             return _shown(request, draft, status=refusal.status, git_refusal=refusal)
         draft = replace(draft, text=text)
     elif act == FORM and draft.text is not None:
-        fields = in_fields(draft.text, draft.template.name)
+        fields = in_fields(draft.owner, draft.text, draft.template.name)
         if fields is None and draft.text.strip():
             return _shown(request, draft, apart=True)
-        draft = fields or begun(draft.template.name)
+        draft = fields or begun(draft.owner, draft.template.name)
     elif act == "discard-text":
         draft = replace(draft, text=None)
     elif act == "remove-folder":

@@ -43,6 +43,7 @@ PORT_RANGE: Final = Limit(1_000, "ports in one range")
 DEFAULTS_DEPTH: Final = Limit(16, "levels of defaults in defaults")
 INSERTED: Final = Limit(65_536, "characters that variables put into one value")
 FILE_VARIABLES: Final = Limit(4_194_304, "characters in all values of a file of variables")
+TEMPLATE_VARIABLES: Final = Limit(500, "variables and services in a compose file that is a template")
 
 DOCKERFILE_STAGES: Final = Limit(1_000, "stages in a Dockerfile")
 DOCKERFILE_ARGUMENTS: Final = Limit(1_000, "arguments with `ARG` in a Dockerfile")

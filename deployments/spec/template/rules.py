@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
@@ -20,11 +20,13 @@ from deployments.spec.ensemble.limits import shell_words
 from deployments.spec.ensemble.text.editing import json_of
 from deployments.spec.ensemble.text.placeholders import escape, held, unescape
 from deployments.spec.formats.entries import is_digest
+from deployments.spec.template.compose.head import Head
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
 # The categories of fields: those that a size fills in, and those that the page shows under "More options".
 RESOURCES: Final = "resources"
 MORE: Final = "more"
+NAMES_SHOWN: Final = 3
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
 BROUGHT: Final = re.compile(
@@ -55,6 +57,8 @@ class Kind(StrEnum):
     # The name of a volume, and that of a secret. The page suggests those that the person has.
     VOLUME = "volume"
     SECRET = "secret"  # noqa: S105
+    # The name of a secret that takes the place of a generated one.
+    GENERATED = "generated"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,13 +84,25 @@ class Field:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Template:
-    """An ensemble with marks, and the fields for them."""
+    """An ensemble with marks, and the fields for them.
+
+    With a `head`, the text is a compose file, and the fields are its variables. `catalogue` names its repository.
+    """
 
     name: str
     title: str
     about: str
     text: str
     fields: tuple[Field, ...] = field(default=())
+    group: str = ""
+    head: Head | None = None
+    catalogue: str = ""
+    commit: str = ""
+
+    @property
+    def generated(self) -> list[str]:
+        """The variables for which the site generates secrets."""
+        return [one.name for one in self.fields if one.kind is Kind.GENERATED]
 
     @property
     def defaults(self) -> dict[str, str]:
@@ -109,7 +125,8 @@ def template(name: str, text: str, form: Mapping[str, Any]) -> Template:
     if without := sorted(marks - {one.name for one in fields}):
         raise Refusal("invalid_template", f"{name}: the form has no field for {', '.join(without)}")
     about = str(form.get("description") or "")
-    return Template(name=name, title=str(form.get("name") or name), about=about, text=text, fields=fields)
+    title, group = str(form.get("name") or name), str(form.get("group") or "").lower()
+    return Template(name=name, title=title, about=about, text=text, fields=fields, group=group)
 
 
 def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
@@ -136,7 +153,7 @@ def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
 
 def fill(template: Template, values: Mapping[str, str]) -> str:
     """Return the ensemble with these values. Raise Refusal `invalid_value` that names the field."""
-    written = {one.name: _written(one, values.get(one.name, "")) for one in template.fields}
+    written = {one.name: written_value(one, values.get(one.name, "")) for one in template.fields}
     folder = values.get(FOLDER, "") if is_digest(values.get(FOLDER, "")) else ""
     lines = []
     for line in _lines(template.text):
@@ -217,7 +234,7 @@ def _in_place(line: str, mark: re.Match[str], written: str) -> str:
     return written[1:-1] if inside and written.startswith('"') else written
 
 
-def _written(one: Field, value: str) -> str:
+def written_value(one: Field, value: str) -> str:
     """Return the value as a part of the ensemble; empty if there is none."""
     value = value.strip() if one.kind is not Kind.VARIABLES else value
     if not value:
@@ -229,12 +246,12 @@ def _written(one: Field, value: str) -> str:
     if one.kind is Kind.PORT:
         port = _number(one, value)
         if not port.is_integer() or not 1 <= port <= 65_535:
-            raise _wrong(one, value, "a port from 1 to 65535")
+            raise wrong_value(one, value, "a port from 1 to 65535")
         return json.dumps([int(port)])
     if one.kind is Kind.GPUS:
         count = _number(one, value)
         if not count.is_integer() or count > 64:
-            raise _wrong(one, value, "a whole number up to 64")
+            raise wrong_value(one, value, "a whole number up to 64")
         return json.dumps([{}] * int(count)) if count else ""
     if one.kind in (Kind.COMMAND, Kind.PATHS):
         return _json(_words(one, value))
@@ -244,10 +261,10 @@ def _written(one: Field, value: str) -> str:
         entries = [line.strip() for line in _lines(value) if line.strip()]
         for entry in entries:
             if "=" not in entry.lstrip("="):
-                raise _wrong(one, entry, "NAME=value, one a line")
+                raise wrong_value(one, entry, "NAME=value, one a line")
         return _json(entries) if entries else ""
     if one.kind is Kind.SELECT and value not in one.options:
-        raise _wrong(one, value, f"one of: {', '.join(one.options)}")
+        raise wrong_value(one, value, f"one of: {', '.join(one.options)}")
     return _json(value)
 
 
@@ -255,13 +272,15 @@ def _words(one: Field, value: str) -> list[str]:
     try:
         return shell_words(value)
     except ValueError as fault:
-        raise _wrong(one, value, f"words as in a shell ({fault})") from fault
+        raise wrong_value(one, value, f"words as in a shell ({fault})") from fault
 
 
 def _mount(one: Field, word: str) -> str:
     name, _, path = word.partition(":")
     if not name or "/" in name or not path.startswith("/") or ":" in path:
-        raise _wrong(one, word, "the name of a volume and its folder in the container, such as data:/data")
+        raise wrong_value(
+            one, word, "the name of a volume and its folder in the container, such as data:/data"
+        )
     return f'{{"type": "local", "src": {_json(name)}, "mount_destination": {_json(path)}}}'
 
 
@@ -311,7 +330,7 @@ def _number(one: Field, value: str) -> float:
         number = float("nan")
     low, high = one.min if one.min is not None else 0.0, one.max if one.max is not None else 1e9
     if not low <= number <= high:
-        raise _wrong(one, value, f"a number from {_shown(low)} to {_shown(high)}")
+        raise wrong_value(one, value, f"a number from {_shown(low)} to {_shown(high)}")
     return number
 
 
@@ -319,7 +338,16 @@ def _shown(number: float) -> str:
     return str(int(number)) if number.is_integer() else str(number)
 
 
-def _wrong(one: Field, value: str, right: str) -> Refusal:
+def wrong_value(one: Field, value: str, right: str) -> Refusal:
+    """Return the refusal of a field's value. `right` says what would fit."""
     return Refusal(
         "invalid_value", f"{one.label}: {value[:60]!r} does not fit", hint=f"give {right}", field=one.name
+    )
+
+
+def some_of(names: Sequence[str]) -> str:
+    """Return the names of templates for a line; of many, only the first."""
+    rest = len(names) - NAMES_SHOWN
+    return (
+        ", ".join(names) if rest <= NAMES_SHOWN * 4 else f"{', '.join(names[:NAMES_SHOWN])} and {rest} more"
     )

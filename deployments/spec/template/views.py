@@ -8,6 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
+from deployments.spec.template.rules import some_of
 from node.pages.requests import invoke, refusals_told
 
 ADD = "/dms/node/template/add"
@@ -19,7 +20,7 @@ def template_add(request: HttpRequest) -> HttpResponse:
     """Add the templates of a Git repository to the site."""
     with refusals_told(request):
         added = invoke(request, ADD, {"Address": request.POST.get("address", "")})
-        messages.success(request, f"The site has the templates {', '.join(added['Templates'])}.")
+        messages.success(request, f"The site has the templates {some_of(added['Templates'])}.")
         for text in added["Wrong"]:
             messages.warning(request, f"Left out: {text}.")
-    return redirect("deployment-new")
+    return redirect("template-gallery")

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from itertools import accumulate
+from typing import Protocol
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
@@ -46,6 +47,18 @@ HEAD = "# Translated from a compose file"
 OF_SERVICE = "service:"
 
 
+class Dialect(Protocol):
+    """A reader of files that say more than compose does. `metadata` is added to that of the ensemble."""
+
+    metadata: dict[str, str]
+
+    def document(self, root: Mapping, notes: Notes) -> Mapping:
+        """Return a document as plain compose. Its variables are not replaced yet."""
+
+    def adjust(self, service: Service, notes: Notes) -> None:
+        """Change a service that has been read."""
+
+
 def services_of(source: str | bytes) -> list[str] | None:
     """Return the names of a compose file's services; None for other text. An ensemble has allocations."""
     roots = [root for root in load_all(source, Report()) if isinstance(root, Mapping)]
@@ -79,6 +92,7 @@ def translate(
     beside: Beside | None = None,
     profiles: frozenset[str] = frozenset(),
     numbers: Numbers = NUMBERS,
+    dialect: Dialect | None = None,
 ) -> Translation:
     """Return the ensemble of a compose file, or all reasons why there is none. No text makes it raise an exception.
 
@@ -94,11 +108,12 @@ def translate(
         dotenv = [] if found is None else [(DOTENV, found)]
     try:
         variables = variables_of(dotenv, environ or {}, notes)
-        model = Project(notes, contents, numbers).model([("", source), *more], variables, project)
+        reader = Project(notes, contents, numbers, dialect.document if dialect else None)
+        model = reader.model([("", source), *more], variables, project)
         if model is None or notes.errors:
             return _refused(notes, notes.errors)
         carried = Carried(notes, files, folders, beside)
-        return _translated(model, notes, carried, contents, profiles, numbers)
+        return _translated(model, notes, carried, contents, profiles, numbers, dialect)
     except TooMuch as fault:
         return _refused(Notes(), [*notes.errors[:MAX_PROBLEMS], fault.problem])
 
@@ -147,13 +162,16 @@ def _translated(
     contents: Contents,
     profiles: frozenset[str],
     numbers: Numbers,
+    dialect: Dialect | None,
 ) -> Translation:
     top, variables, plain = Section(notes, "", model.tree), model.variables, model.name.plain
     sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
     whole = read_whole(top)
-    services = _services(top, sources, carried, contents, variables, profiles, spread=whole.spread)
+    services = _services(
+        top, sources, carried, contents, variables, profiles, spread=whole.spread, dialect=dialect
+    )
     top.rest(known=members.ROOT)
     for section in ("volumes", "networks", "configs", "secrets"):
         if (node := top.take(section)) is not None:
@@ -174,6 +192,8 @@ def _translated(
     made.places |= {key: (f"{OWN}.{key}", top.mark(OWN)) for key in whole.timing}
     if sources.external:
         made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
+    if dialect:
+        made.tree.setdefault("metadata", {}).update(dialect.metadata)
     return _proved(made, notes)
 
 
@@ -236,6 +256,7 @@ def _services(
     profiles: frozenset[str],
     *,
     spread: bool,
+    dialect: Dialect | None,
 ) -> list[Service]:
     notes = top.notes
     section = top.take("services")
@@ -276,6 +297,8 @@ def _services(
         service.place = placed[name]
         join_networks(part, service, places)
         list_unread(node, path, notes)
+        if dialect:
+            dialect.adjust(service, notes)
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
         size += max(1, service.replicas) * least_bytes(repeated)
         if size > NUMBERS.ensemble_max_bytes:

@@ -15,7 +15,7 @@ from deployments.spec.translate.project.variables import read_variables
 
 def read_environment(service: Section, contents: Contents, environ: Variables[str, str]) -> list[str]:
     """Return the `KEY=VALUE` entries of a service. `environment` overrides `env_file`."""
-    given = _given(service)
+    given = entries_of(service)
     # Values in files may name the service's own variables, too. Those of the project come first.
     own = {key: value for key, value, _, _ in given if value is not None}
     found = _of_files(service, contents, layered(environ, own))
@@ -54,7 +54,8 @@ def read_label_files(service: Section, contents: Contents, environ: Variables[st
     return found
 
 
-def _given(service: Section) -> list[tuple[str, str | None, str, Mark]]:
+def entries_of(service: Section) -> list[tuple[str, str | None, str, Mark]]:
+    """Return key, value, path and place of each entry of `environment`. A lone key has the value None."""
     node = service.take("environment")
     path = service.at("environment")
     found: list[tuple[str, str | None, str, Mark]] = []

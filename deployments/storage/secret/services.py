@@ -36,6 +36,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import RegistryLogin
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import store_of
+from deployments.storage.secret.rules.generated import is_generated
 from deployments.storage.secret.rules.masking import NOTHING, Covers, stand_ins
 from deployments.storage.secret.rules.registries import host_in, login_name, registries_in, registry_of
 from deployments.storage.secret.selectors import Usable, usable_by
@@ -63,7 +64,7 @@ Values = Mapping[str, Value]
 
 
 def secret_set(
-    name: str, data: bytes, *, owner: Identity | None, team: Team | None, by: Identity
+    name: str, data: bytes, *, owner: Identity | None, team: Team | None, by: Identity, replaces: bool = True
 ) -> tuple[Secret, bool]:
     """Store a secret of a person or a team, and return it with whether it is new. Raises Refusal."""
     if not NAME.fullmatch(name):
@@ -84,7 +85,8 @@ def secret_set(
             hint=f"delete one that nobody uses: {DMS} secret list",
         )
     sealed = custody.seal_secret(os.urandom(SEED_BYTES) + data, PURPOSE)
-    return Secret.objects.update_or_create(
+    store = Secret.objects.update_or_create if replaces else Secret.objects.get_or_create
+    return store(
         owner=owner,
         team=team,
         name=name,
@@ -186,6 +188,7 @@ def secrets_missing(owner: Identity, named: Mapping[str, Collection[str]]) -> li
         _missing(name, usable, path)
         for path, names in named.items()
         for name in sorted(set(names) - usable.found.keys())
+        if not is_generated(name)
     ]
 
 
@@ -203,8 +206,8 @@ def demand_secrets(owner: Identity, ensemble: Ensemble) -> None:
             reasons=tuple(lacking),
         )
     for allocation, names in used.items():
-        values = values_of(owner, names)
-        for name in texts_in(ensemble.allocations[allocation].workload):
+        values = values_of(owner, [name for name in names if not is_generated(name)])
+        for name in texts_in(ensemble.allocations[allocation].workload) & values.keys():
             text_of(name, values[name].data)
         size = sum(len(value.data) for value in values.values())
         if size > NUMBERS.secrets_of_allocation_max_bytes:

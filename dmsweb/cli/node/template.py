@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from capabilities.rules.refusal import Refusal
+from deployments.spec.template.rules import some_of
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.command_line import invoke
 from dmsweb.cli.common.output import table
@@ -24,15 +24,27 @@ JOINED: Final = {"variables": "\n", "paths": " ", "mounts": " "}
 
 @verb("show", help="List the templates, or the fields of one.", group=template)
 @click.argument("name", default="")
-def show(session: Session, name: str) -> None:
+@click.option(
+    "--search", default="", metavar="WORDS", help="List those with these words in name, description or tags."
+)
+@click.option("--group", default="", help="List those of this group.")
+def show(session: Session, name: str, search: str, group: str) -> None:
     if not name:
-        answer = session.call(TEMPLATES)
-        listed = table(("template", "about"), [[one["Name"], one["About"]] for one in answer["Templates"]])
-        session.show(answer, lambda out: out.listing(listed, empty="the site has no templates"))
+        answer = session.call(TEMPLATES, {"Search": search, "Group": group})
+        cells = [
+            [one["Name"], one["Group"], ". ".join(filter(None, (_warning(one), one["About"])))]
+            for one in answer["Templates"]
+        ]
+        listed = table(("template", "group", "about"), cells)
+        session.show(answer, lambda out: out.listing(listed, empty="the site has no such templates"))
         return
     found = _template(session, name)
     rows = [
-        [_option(one), one["Default"], ". ".join(filter(None, (one["Label"], one["Description"])))]
+        [
+            _option(one),
+            one["Default"] or "(required)" * one["Required"],
+            ". ".join(text for text in (one["Label"], one["Description"]) if text not in ("", one["Name"])),
+        ]
         for one in found["Fields"]
     ]
     session.show(found, lambda out: out.listing(table(("option", "default", "about"), rows)))
@@ -47,7 +59,12 @@ def show(session: Session, name: str) -> None:
 @click.argument("name")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[--FIELD VALUE]...")
 @click.option("--print", "only_print", is_flag=True, help="Print the ensemble, and deploy nothing.")
-def deploy(session: Session, name: str, words: tuple[str, ...], only_print: bool) -> None:
+@click.option(
+    "--update",
+    is_flag=True,
+    help="Change your deployment of that name, as `apply` does. Other fields keep their values.",
+)
+def deploy(session: Session, name: str, words: tuple[str, ...], only_print: bool, update: bool) -> None:
     """Let the site fill the template, and go on as `deploy`."""
     fields = _template(session, name)["Fields"]
     options = [
@@ -60,24 +77,41 @@ def deploy(session: Session, name: str, words: tuple[str, ...], only_print: bool
         for place, one in enumerate(fields)
         if (given := read.params[f"field{place}"])
     }
-    answer = session.call("/dms/node/deployment/plan/template", {"Name": name, "Values": values})
+    answer = session.call(
+        "/dms/node/deployment/plan/template", {"Name": name, "Values": values, "Update": update}
+    )
     if only_print:
         session.show(answer, answer["Ensemble"].rstrip())
         return
+    for text in answer["Differences"]:
+        session.output.log(f"differs: {text}")
+    for url in answer["Addresses"]:
+        session.output.log(f"web address: {url}")
     with tempfile.TemporaryDirectory() as folder:
         (file := Path(folder, "template.yaml")).write_text(answer["Ensemble"], encoding="utf-8")
-        invoke("deploy", ["-f", str(file), *read.args])
+        invoke("apply" if update else "deploy", ["-f", str(file), *read.args])
 
 
 def _template(session: Session, name: str) -> answers.TemplateView:
-    found = {one["Name"]: one for one in session.call(TEMPLATES)["Templates"]}
-    if name not in found:
-        raise Refusal("not_found", f"there is no template {name}", hint=f"the site has {', '.join(found)}")
-    return found[name]
+    """Return a template, and warn of what it needs."""
+    if not name:
+        raise click.UsageError("the name of the template is empty")
+    [view] = session.call(TEMPLATES, {"Name": name})["Templates"]
+    if warning := _warning(view):
+        session.output.log(f"{view['Name']}: {warning}")
+    return view
+
+
+def _warning(view: answers.TemplateView) -> str:
+    if view["Obstacle"]:
+        return f"Cannot work here: {view['Obstacle']}"
+    return f"Needs an allowance: {', '.join(view['Allowances'])}" if view["Allowances"] else ""
 
 
 def _option(field: answers.FieldView) -> str:
-    return f"--{field['Name'].replace('_', '-')}"
+    """Return the option of a field. A variable keeps its spelling."""
+    name = field["Name"]
+    return f"--{name.replace('_', '-') if name.islower() else name}"
 
 
 @verb("add", help="Add the templates of a repository, or bring them up to date.", group=template)
@@ -86,7 +120,7 @@ def add(session: Session, address: str) -> None:
     answer = session.call("/dms/node/template/add", {"Address": address}, timeout_s=FETCH_S)
     for text in answer["Wrong"]:
         session.output.log(f"left out: {text}")
-    session.show(answer, f"{answer['Name']}: {', '.join(answer['Templates'])}")
+    session.show(answer, f"{answer['Name']}: {some_of(answer['Templates'])}")
 
 
 @verb("list", help="List the repositories from which the site has templates.", group=template)
@@ -94,7 +128,7 @@ def add(session: Session, address: str) -> None:
 def listing(one: answers.TemplateSource) -> Cells:
     return {
         "name": one["Name"],
-        "templates": ", ".join(one["Templates"]),
+        "templates": some_of(one["Templates"]),
         "address": one["Address"],
         "commit": one["Commit"][:12],
     }

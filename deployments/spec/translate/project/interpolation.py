@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import ChainMap
+from collections.abc import Iterator
 from collections.abc import Mapping as Variables
+from dataclasses import dataclass
 
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import join
@@ -15,10 +17,38 @@ from deployments.spec.translate.notes import Notes
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATOR = re.compile(r":?[-?+]")
+_USE = re.compile(rf"\$(?:\$|(?P<bare>{_NAME.pattern})|\{{)")
+_EXPRESSION = re.compile(rf"({_NAME.pattern})(?:({_OPERATOR.pattern})(.*))?", re.DOTALL)
 
 
 class Unclear(ValueError):
     """An expression is invalid, or the file requires a variable that has no value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Use:
+    """A variable in a text: `${NAME:-80}` has the operator `:-` and the argument `80`."""
+
+    name: str
+    operator: str = ""
+    argument: str = ""
+
+
+def uses_in(text: str, depth: int = 0) -> Iterator[Use]:
+    """Yield the variables that `interpolate` may look up for a text, and pass over what it would refuse."""
+    position = 0
+    while depth <= limits.DEFAULTS_DEPTH.most and (start := _USE.search(text, position)):
+        position = start.end()
+        if start["bare"]:
+            yield Use(start["bare"])
+        elif start[0] == "${":
+            try:
+                position = _closing(text, position)
+            except Unclear:
+                return
+            if expression := _EXPRESSION.fullmatch(text, start.end(), position):
+                yield (use := Use(*expression.groups("")))
+                yield from uses_in(use.argument, depth + 1)
 
 
 def layered(*layers: Variables[str, str]) -> Variables[str, str]:

@@ -52,6 +52,8 @@ class Project:
     notes: Notes
     contents: Contents
     numbers: Numbers = NUMBERS
+    # Makes plain compose of a document in a dialect.
+    rewrite: Callable[[Mapping, Notes], Mapping] | None = None
     # Several services may extend the same file. An included file reads it with its own variables, which are kept so
     # that their id stays theirs.
     bases: dict[tuple[str, int], tuple[Variables[str, str], _Services | None]] = field(default_factory=dict)
@@ -61,6 +63,8 @@ class Project:
         documents = self._documents(files)
         if documents is None:
             return None
+        if self.rewrite:
+            documents = [self.rewrite(document, self.notes) for document in documents]
         name = name_of(documents, variables, called)
         variables = name.added_to(variables)
         return Model(in_one_form(self._merged(documents, variables, "", 0)), name, variables)

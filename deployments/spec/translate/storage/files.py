@@ -93,7 +93,7 @@ class Carried:
         self, text: str, target: str, path: str, mark: Mark, *, source: str = ""
     ) -> list[dict[str, Any]]:
         """Return a file with this content in the form of the ensemble. `source` is the file that has it here."""
-        self.left -= len(text.encode())
+        self.left -= len(text.encode(errors="replace"))
         if self.left < 0:
             self.notes.lost(path, mark, f"{target[:80]}: {limits.PROJECT_TEXTS.exceeded}", "use a volume")
             return []
@@ -104,7 +104,7 @@ class Carried:
         texts, size = {}, 0
         for name in self.folders(source):
             text = self.files(posixpath.join(source, name))
-            size += len((text or "").encode())
+            size += len((text or "").encode(errors="replace"))
             if text is None or size > self.left:
                 return []
             texts[name] = text

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deployments.models import Bid, Deployment, Secret
-from deployments.pages.form.draft import begun
+from deployments.pages.form.draft import named
 from deployments.pages.form.rules import Fit, command_for, with_secrets, without_secrets
 from deployments.spec.ensemble import parse
 from node.models import Node, Reservation
@@ -29,10 +29,7 @@ def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.Fixture
 
 
 def fields(template: str = "container", **values: str) -> dict[str, Any]:
-    given = {
-        f"field-{name}": value
-        for name, value in (begun(template).values | begun(template).template.samples | values).items()
-    }
+    given = {f"field-{name}": value for name, value in (named(template).samples | values).items()}
     return {"mode": "form", "template": template, "size": "own", **given}
 
 
@@ -141,7 +138,9 @@ def test_fields_of_a_template_that_is_gone_deploy_nothing(people):
 )
 def test_a_template_shows_each_of_its_fields(people, template):
     page = people.client("bob").get(f"{NEW}?template={template}").content.decode()
-    assert [name for name in begun(template).values if f'name="field-{name}"' not in page] == []
+    assert [
+        name for name in (*named(template).defaults, "folder") if f'name="field-{name}"' not in page
+    ] == []
 
 
 def test_the_command_ends_only_after_the_whole_text():

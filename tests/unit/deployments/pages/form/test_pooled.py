@@ -12,7 +12,7 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.pages.form import asking
-from deployments.pages.form.draft import begun
+from deployments.pages.form.draft import named
 from deployments.pages.form.rules import Fit
 from dmsweb.accounts.services import user_create
 from node.models import Peer
@@ -38,9 +38,7 @@ def browser(there: Provider) -> Iterator[Client]:
 
 
 def fields(**values: str) -> dict[str, Any]:
-    given = {
-        f"field-{name}": value for name, value in (begun().values | begun().template.samples | values).items()
-    }
+    given = {f"field-{name}": value for name, value in (named("container").samples | values).items()}
     return {"mode": "form", "template": "container", **given}
 
 

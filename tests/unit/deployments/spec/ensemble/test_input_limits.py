@@ -13,6 +13,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble import limits, parse
 from deployments.spec.ensemble.text.placeholders import resolve_text
+from deployments.spec.template.compose.filling import verdict_of
+from deployments.spec.template.compose.form import compose_template
 from deployments.spec.template.services import FILES_MAX
 from deployments.spec.translate import translate
 from tests.support.require import ROOT
@@ -117,6 +119,13 @@ SAID: dict[str, Callable[[int], str]] = {
     limits.INSERTED.what: lambda n: service(user="$K" * (n // 1024 + 1)),
     limits.FILE_VARIABLES.what: lambda n: project(
         {"services": {"a": {"image": "x", "env_file": "e"}}}, e="A=$K\n" * (n // 1024 + 1)
+    ),
+    limits.TEMPLATE_VARIABLES.what: lambda n: (
+        verdict_of(
+            compose_template(
+                "a", json.dumps({"services": {"a": {"environment": [f"A{k}" for k in range(n - 1)]}}})
+            )
+        ).obstacle
     ),
     limits.COMMAND.what: lambda n: service(command="x" * n),
     limits.DOCKERFILE_STAGES.what: lambda n: dockerfile("FROM x\n" * n),

@@ -1,0 +1,53 @@
+"""The page with all templates, and their logos."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from django.conf import settings
+from django.contrib.auth.decorators import login_required
+from django.core.paginator import Paginator
+from django.http import Http404, HttpRequest, HttpResponse
+from django.shortcuts import render
+from django.views.decorators.http import require_safe
+
+from deployments.access.browse.answers import ALONE
+from deployments.pages.form.page import ICONS
+from deployments.spec.template.catalogue import LOGO_TYPES
+from deployments.spec.template.library import OWN, cards, logo_file, matching
+
+CARDS_A_PAGE: Final = 48
+
+
+@require_safe
+@login_required
+def gallery(request: HttpRequest) -> HttpResponse:
+    """Show the templates that match a search, by groups."""
+    search, group = request.GET.get("q", "")[:200], request.GET.get("group", "")
+    matches = matching(cards(settings.DMS_HOME.path(OWN)), search)
+    shown = [(card, ICONS.get(card.name, "box")) for card in matches if group in ("", card.group)]
+    context = {
+        "search": search,
+        "group": group,
+        "groups": sorted(Counter(card.group for card in matches).items()),
+        "total": len(matches),
+        "on": request.GET.get("on", ""),
+        "page": Paginator(shown, CARDS_A_PAGE).get_page(request.GET.get("page")),
+    }
+    return render(request, "deployments/gallery.html", context)
+
+
+@require_safe
+@login_required
+def logo(request: HttpRequest, catalogue: str, name: str) -> HttpResponse:
+    """Return a logo. An SVG can have scripts and links, so a browser may use it only as a picture."""
+    if (file := logo_file(settings.DMS_HOME.path(OWN), catalogue, name)) is None:
+        raise Http404
+    headers = {
+        "Content-Security-Policy": f"{ALONE}; style-src 'unsafe-inline'; img-src data:",
+        "Content-Disposition": "attachment",
+        "X-Content-Type-Options": "nosniff",
+        "Cache-Control": "private, max-age=86400",
+    }
+    return HttpResponse(file.read_bytes(), content_type=LOGO_TYPES[file.suffix], headers=headers)

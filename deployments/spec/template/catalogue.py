@@ -1,0 +1,135 @@
+"""The compose files from a repository, with their logos and an index, so that no list reads them all."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from pydantic import TypeAdapter
+
+from deployments.spec.template.compose.filling import Verdict, verdict_of
+from deployments.spec.template.compose.form import compose_template
+from deployments.spec.template.compose.head import Head, head_of, printable
+from deployments.spec.template.rules import Template
+
+# Below the folder of a repository.
+FOLDER, INDEX = "compose", "index.json"
+SIZE_MAX: Final = 1 << 20
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+ENDINGS: Final = (".yaml", ".yml")
+LOGO_TYPES: Final = {
+    ".svg": "image/svg+xml",
+    ".png": "image/png",
+    ".jpg": "image/jpeg",
+    ".jpeg": "image/jpeg",
+    ".webp": "image/webp",
+    ".ico": "image/x-icon",
+}
+OTHER: Final = "other"
+# Returns a file of the repository; None if there is none, or it is too large.
+Reader = Callable[[str], bytes | None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Card:
+    """A template in a list. `logo` is the name of a file in the folder of its catalogue."""
+
+    name: str
+    title: str
+    about: str
+    group: str
+    tags: tuple[str, ...] = ()
+    catalogue: str = ""
+    logo: str = ""
+    verdict: Verdict = Verdict()
+
+    @classmethod
+    def of(cls, template: Template, logo: str = "") -> Card:
+        """Return the card of a template."""
+        return cls(
+            name=template.name,
+            title=template.title,
+            about=template.about,
+            group=template.group or (OTHER if template.catalogue else "this site"),
+            tags=template.head.tags if template.head else (),
+            catalogue=template.catalogue,
+            logo=logo,
+            verdict=verdict_of(template),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Index:
+    """The templates of one commit. `wrong` says why other files are left out."""
+
+    commit: str = ""
+    cards: tuple[Card, ...] = ()
+    wrong: tuple[str, ...] = ()
+
+
+_INDEX: Final = TypeAdapter(Index)
+
+
+def is_compose(text: str) -> bool:
+    """Say whether a text looks like a compose file."""
+    return re.search(r"^services:", text, re.MULTILINE) is not None
+
+
+def index_of(source: Path) -> Index:
+    """Return the index in the folder of a repository; an empty one if it has none."""
+    try:
+        return _INDEX.validate_json((source / FOLDER / INDEX).read_bytes())
+    except (OSError, ValueError):
+        return Index()
+
+
+def template_in(source: Path, stem: str) -> Template | None:
+    """Return one template in the folder of a repository."""
+    try:
+        text = (source / FOLDER / f"{stem}.yaml").read_text(encoding="utf-8")
+    except OSError:
+        return None
+    return compose_template(stem, text, source.name, index_of(source).commit)
+
+
+def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reader) -> None:
+    """Store those of the files that are compose files, and try each."""
+    folder = source / FOLDER
+    folder.mkdir()
+    cards: dict[str, Card] = {}
+    wrong, ignored = [], []
+    for path in paths:
+        stem, content = posixpath.splitext(posixpath.basename(path))[0], read(path)
+        text = (content or b"").decode("utf-8-sig", "replace")
+        head = head_of(text)
+        if content is None:
+            wrong.append(f"{printable(stem)}: the file is larger than {SIZE_MAX >> 20} MiB")
+        elif not is_compose(text):
+            continue
+        elif not NAME.fullmatch(stem) or stem in cards:
+            wrong.append(
+                f"{printable(path)}: a name has up to 64 letters, digits, _, - and dots, and only one file"
+            )
+        elif head.ignored:
+            ignored.append(stem)
+        else:
+            (folder / f"{stem}.yaml").write_text(text, encoding="utf-8")
+            logo = _logo_write(folder, stem, head, posixpath.dirname(path), read)
+            cards[stem] = Card.of(compose_template(stem, text, source.name, commit), logo)
+    if ignored:
+        wrong.append(f"{', '.join(ignored)}: withdrawn by the catalogue")
+    (folder / INDEX).write_bytes(_INDEX.dump_json(Index(commit, tuple(cards.values()), tuple(wrong))))
+
+
+def _logo_write(folder: Path, stem: str, head: Head, beside: str, read: Reader) -> str:
+    """Store the logo of a template, and return the name of its file; empty if the repository does not have it."""
+    ending = posixpath.splitext(head.logo)[1].lower()
+    for base in (beside, "public") if ending in LOGO_TYPES else ():
+        if picture := read(posixpath.normpath(posixpath.join(base, head.logo.lstrip("/")))):
+            (folder / f"{stem}{ending}").write_bytes(picture)
+            return f"{stem}{ending}"
+    return ""

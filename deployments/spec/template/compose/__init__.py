@@ -1,0 +1,1 @@
+"""Compose files as templates, written as in the catalogue of Coolify."""

@@ -1,0 +1,188 @@
+"""People find and deploy the templates of a catalogue, and keep their passwords and addresses from day to day."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import jwt
+import pytest
+from django.conf import settings
+from django.test import Client
+
+from deployments.models import Access, Deployment, Secret, WebAddress
+from deployments.outside import OUTSIDE
+from deployments.spec.template.compose.survey import survey_of
+from deployments.spec.template.library import OWN, template_named
+from deployments.spec.template.services import Source, source_add
+from deployments.storage.secret.services import values_of
+from dmsweb.accounts.services import user_create
+from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
+from tests.support.git_server import serving
+from tests.unit.deployments.world import make_node
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE
+
+pytestmark = pytest.mark.django_db
+NEW, GALLERY = "/deployments/new/", "/deployments/new/apps/"
+FORM = {"mode": "form", "template": "apps/notes", "field-name": "notes", "field-EDITION": "first"}
+
+
+@pytest.fixture(autouse=True)
+def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Source]]:
+    """Commit files to the catalogue that the site has, and add it again."""
+    make_node()
+    monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
+    monkeypatch.setattr("node.outside.OUTSIDE.probe", None)
+    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+    with serving(tmp_path) as url:
+
+        def again(files: dict[str, str], place: str = "") -> Source:
+            commit(tmp_path / "apps", files)
+            return source_add(settings.DMS_HOME.path(OWN), f"{url}/apps/.git{place}")
+
+        again(FILES)
+        yield again
+    shutil.rmtree(settings.DMS_HOME.path(OWN))
+
+
+def person(name: str = "ada") -> Client:
+    client = Client()
+    client.force_login(user_create(name, "correct horse battery"))
+    return client
+
+
+def call(client: Client, verb: str, status: int = 200, **members: object):
+    answer = client.post(f"/api/v1/dms/node/deployment/{verb}", members, content_type="application/json")
+    assert answer.status_code == status, answer.content
+    return answer.json()
+
+
+def text_for(client: Client, *, update: bool = False, **values: str) -> str:
+    return call(client, "plan/template", Name="notes", Values=values, Update=update)["Ensemble"]
+
+
+def passwords() -> list[bytes]:
+    return [values_of(row.owner, [row.name])[row.name].data for row in Secret.objects.order_by("pk")]
+
+
+@pytest.mark.parametrize("place", ["", "#main:templates/compose"])
+def test_no_commit_of_a_catalogue_replaces_a_template_of_ours(add, place: str) -> None:
+    source = add({"container.yaml": "a: 1", "container.form.json": '{"fields": {}}'}, place)
+    assert source.templates == ("apps/greedy", "apps/minio", "apps/notes")
+    assert source.wrong == ("old: withdrawn by the catalogue",)
+    assert template_named(settings.DMS_HOME.path(OWN), "minio").title == "MinIO"
+    assert template_named(settings.DMS_HOME.path(OWN), "apps/../compose/notes") is None
+
+
+def test_a_plan_makes_no_secret_and_takes_no_address() -> None:
+    ada = person()
+    assert call(ada, "plan", Ensemble=text_for(ada))["placeable"]
+    assert "Fits now" in ada.post(f"{NEW}summary/", FORM).text
+    assert not Secret.objects.exists() and not WebAddress.objects.exists()
+
+
+def test_each_name_and_each_person_has_a_password_and_a_private_address() -> None:
+    people = [person(name) for name in ("ada", "bob", "cyd", "dan")]
+    for client, name in [(people[0], "second"), *((client, "notes") for client in people)]:
+        assert client.post(NEW, FORM | {"field-name": name}).status_code == 302
+    assert len(set(passwords())) == 5
+    for deployment in Deployment.objects.all():
+        address = WebAddress.objects.get(owner=deployment.owner, deployment_name=deployment.name)
+        assert f"=http://{address.name}.localhost:" in deployment.source and address.access == Access.LOGIN
+        assert not any(password.decode() in deployment.source for password in passwords())
+
+
+def test_a_text_whose_address_somebody_else_has_taken_leaves_nothing() -> None:
+    ada, bob = person(), person("bob")
+    text = text_for(bob)
+    ada.post(NEW, FORM)
+    assert "cannot have the web address notes" in call(bob, "new", 409, Ensemble=text)["detail"]
+    assert (Deployment.objects.count(), Secret.objects.count()) == (1, 1)
+
+
+def test_two_deployments_of_one_name_cannot_share_an_address(add) -> None:
+    add({NOTES_FILE: NOTES.replace("      - data:/data\n", "")})
+    ada = person()
+    ada.post(NEW, FORM)
+    before = passwords()
+    assert ada.post(NEW, FORM).context["refusal"].code == "address_in_use"
+    assert ada.post(NEW, FORM | {"replace": "1"}).status_code == 302
+    assert (passwords(), WebAddress.objects.count()) == (before, 1)
+
+
+def test_an_address_follows_the_domain_of_the_site_and_then_its_own(settings) -> None:
+    settings.DMS_PUBLIC_URL, settings.DMS_APPS_DOMAIN = "https://dms.example.org", "apps.example.org"
+    ada = person()
+    call(ada, "new", Ensemble=text_for(ada))
+    assert '=https://notes.apps.example.org"' in Deployment.objects.get().source
+    WebAddress.objects.update(domain="notes.example")
+    assert '=https://notes.example"' in text_for(ada, update=True)
+
+
+def test_a_newer_commit_keeps_values_and_passwords_and_brings_new_ones(add) -> None:
+    ada = person()
+    ada.post(NEW, FORM | {"field-GREETING": "ahoy"})
+    key, before = Deployment.objects.get().pk, passwords()
+    shown = ada.get(NEW, {"again": key}).context["asked"]
+    assert shown.mode == "form"
+    add({NOTES_FILE: NOTES.replace(":-first}", ":-second}\n      - SERVICE_SUPABASEANON_KEY")})
+    assert ada.post(NEW, FORM | {"commit": shown.template.commit, "field-name": "late"}).url == NEW
+    assert "template-outdated" in ada.get(NEW, {"again": key}).text
+    text = text_for(ada, update=True)
+    assert ada.get(NEW, {"again": key, "newest": 1}).context["asked"].source() == text
+    assert "GREETING=ahoy" in text and "EDITION=second" in text
+    call(ada, "update", ID=key, Ensemble=text)
+    kept, signer, token = passwords()
+    assert [kept] == before and jwt.decode(token, signer, ["HS256"])["role"] == "anon"
+
+
+def test_an_update_takes_no_values_that_were_written_into_the_first_line() -> None:
+    ada = person()
+    call(ada, "new", Ensemble=text_for(ada, GREETING="ahoy").replace("ahoy", "${secret:MINE}", 1))
+    assert "not one of the template" in call(ada, "plan/template", 422, Name="notes", Update=True)["detail"]
+
+
+def test_an_allowance_and_an_obstacle_are_told_before_deploy() -> None:
+    ada = person()
+    listed = call(ada, "list/templates", Group="other")["Templates"]
+    assert [(row["Allowances"], "MINE" in row["Obstacle"]) for row in listed] == [
+        ([], True),
+        (["privileged"], False),
+    ]
+    for name, said in (("apps/minio", "Needs an allowance"), ("apps/greedy", "Cannot work here")):
+        assert said in ada.get(GALLERY, {"q": name}).text and said in ada.get(NEW, {"template": name}).text
+        assert ada.post(NEW, FORM | {"template": name}).status_code >= 400
+    assert not Deployment.objects.exists()
+
+
+def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
+    ada = person()
+    for page in (ada.get(GALLERY, {"q": "DIARY keeps"}).text, ada.get(NEW, {"template": "apps/notes"}).text):
+        assert "&lt;b&gt;notes" in page and "<b>notes" not in page and "javascript:" not in page
+    assert "default-src 'none'; sandbox" in ada.get(f"{GALLERY}apps/notes.svg")["Content-Security-Policy"]
+    for path in ("apps/minio.svg", "apps/notes.yaml", "../notes.svg", "apps/%00.svg"):
+        assert ada.get(GALLERY + path).status_code in (400, 404)
+
+
+def test_no_list_reads_the_files_of_a_catalogue(add) -> None:
+    add({f"templates/compose/app{number}.yaml": NOTES for number in range(60)})
+    ada = person()
+    survey_of.cache_clear()
+    assert len(ada.get(GALLERY, {"group": "writing", "page": 2}).context["page"]) == 61 - 48
+    assert "App59" not in ada.get(NEW).text
+    assert len(call(ada, "list/templates", Search="diary")["Templates"]) == 61
+    assert survey_of.cache_info().misses == 0
+
+
+def test_a_compose_file_in_the_home_is_a_template_of_the_site() -> None:
+    (settings.DMS_HOME.path(OWN) / "diary.yml").write_text(
+        f"# title: Our diary\n{NOTES}x-dms: {{egress: none}}\n"
+    )
+    ada = person()
+    assert "Our diary" in ada.get(NEW).text
+    assert ada.post(NEW, FORM | {"template": "diary"}).status_code == 302
+    assert "egress: none" in Deployment.objects.get().source
