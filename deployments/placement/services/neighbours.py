@@ -120,6 +120,7 @@ class Neighbours:
             own=not deployment.site,
             port_names=tuple("\0".join((*same, f"{port.private}/{port.protocol}")) for port in drawn),
             former_ports=former,
+            former_gpus=new.row.resources.gpus if new.row else (),
             shares=frozenset(one.key for one in sharing),
             replaces=frozenset(one.key for one in before),
             follows=frozenset(one.key for one in same_name if one.retired),

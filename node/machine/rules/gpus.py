@@ -197,14 +197,14 @@ def _rest(holder: Gpu, taken_bytes: int) -> list[Gpu]:
 
 
 def match_gpus(
-    wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = ()
+    wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = (), former: Sequence[Gpu] = ()
 ) -> tuple[list[tuple[Gpu, Gpu]], tuple[Reason, ...]]:
     """Give each demand a GPU of its own; return (portion, free GPU it is cut from) in the order of `wanted`.
 
     `total`: the GPUs when nobody uses them. A demand for a whole GPU gets one only when all its VRAM is free.
 
     This is a maximum matching: a demand for any GPU never takes the only one that another demand can use. Among GPUs
-    that fit, the one with the least free VRAM is taken, so that large ones stay whole.
+    that fit, a `former` one is taken, or else the one with the least free VRAM, so that large ones stay whole.
     """
     whole = {gpu.identity: gpu.vram_bytes for gpu in total if gpu.identity}
 
@@ -215,7 +215,11 @@ def match_gpus(
             return gpu.vram_bytes >= demand.vram_bytes
         return gpu.vram_bytes == whole.get(gpu.identity, gpu.vram_bytes)
 
-    ranked = sorted(range(len(free)), key=lambda slot: (free[slot].vram_bytes, free[slot].sort_key()))
+    had = {gpu.identity for gpu in former}
+    ranked = sorted(
+        range(len(free)),
+        key=lambda slot: (free[slot].identity not in had, free[slot].vram_bytes, free[slot].sort_key()),
+    )
     taken: dict[int, int] = {}
 
     def place(demand: int, tried: set[int]) -> bool:

@@ -47,7 +47,8 @@ class LedgerItem:
 
     The rest concerns other lines of its deployment. `former_ports`: the numbers that it prefers, or 0. `shares`: the
     lines whose ports it may have, too. `replaces`: its outdated lines. `beside`: it may run while those do.
-    `follows`: outdated lines whose end it awaits in any case.
+    `follows`: outdated lines whose end it awaits in any case. `former_gpus`: those of its last attempt, which it
+    prefers, because a kept container cannot get others.
     """
 
     allocation_id: str
@@ -61,6 +62,7 @@ class LedgerItem:
     replaces: frozenset[str] = frozenset()
     beside: bool = True
     follows: frozenset[str] = frozenset()
+    former_gpus: tuple[Gpu, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,15 +307,22 @@ def set_aside(
 def _portion_gpus(
     view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom
 ) -> tuple[dict[str, tuple[Gpu, ...]], tuple[Reason, ...]]:
-    """Choose GPUs for every item in the given order; if that fails, for the most demanding items first."""
+    """Choose GPUs for every item in the given order; if that fails, for the most demanding items first.
+
+    The first try gives them their former GPUs. That wish never makes them fail.
+    """
     by_need = sorted(items, key=lambda item: -sum(gpu.vram_bytes or 1 << 62 for gpu in item.resources.gpus))
     missing: tuple[Reason, ...] = ()
-    for order in (items, by_need):
+    tries = [(items, False), (by_need, False)]
+    if any(item.former_gpus for item in items):
+        tries.insert(0, (items, True))
+    for order, prefers in tries:
         free = [_usable(gpu, headroom) for gpu in view.free.gpus]
         portions: dict[str, tuple[Gpu, ...]] = {}
         missing = ()
         for item in order:
-            pairs, gaps = match_gpus(item.resources.gpus, free, view.onboarded.gpus)
+            former = item.former_gpus if prefers else ()
+            pairs, gaps = match_gpus(item.resources.gpus, free, view.onboarded.gpus, former)
             missing += gaps
             portions[item.allocation_id] = tuple(portion for portion, _ in pairs)
             for portion, holder in pairs:

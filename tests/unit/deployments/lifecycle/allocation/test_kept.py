@@ -19,7 +19,7 @@ from deployments.rules import states
 from deployments.services.stop import stop_ask
 from deployments.storage.files.services import files_in_use
 from deployments.storage.image.selectors import users_of
-from node.machine.rules.resources import Resources
+from node.machine.rules.resources import Gpu, Resources
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import ledger
 from node.models import Image, KeptContainer, Node, Peer
@@ -171,3 +171,21 @@ def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment
     Deployment.objects.update(site=SITE)
     ended_note(SITE)
     assert kept_of([stopped.pk])[stopped.pk] == []
+
+
+def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity) -> None:
+    cards = [Gpu(index, "NVIDIA", "A10", f"GPU-{index}", vram_bytes=GIB).document() for index in (0, 1)]
+    node, ensemble = world.make_node(gpus=cards), tree("db")
+    ensemble["allocations"]["db"]["resources"]["gpus"] = [{"vendor": "NVIDIA"}]
+
+    def gpu_after_start(deployment: Deployment) -> str:
+        deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+        deployment_advance(deployment.pk)
+        return deployment.allocations.get().resources.gpus[0].uuid
+
+    first, second = running(node, owner, ensemble), running(node, owner, ensemble)
+    stop(second)
+    third = running(node, owner, ensemble)
+    stop(third)
+    stop(first)
+    assert [gpu_after_start(second), gpu_after_start(third)] == ["GPU-1", "GPU-0"]
