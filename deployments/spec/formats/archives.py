@@ -226,6 +226,17 @@ def sifted(chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield END
 
 
+def selected(archive: io.BufferedReader, is_wanted: Callable[[Item], bool]) -> Iterator[bytes]:
+    """Yield an archive of the wanted entries as they are, also harmful ones: only for a container. Raise Broken."""
+    while (item := _item(archive)) is not None:
+        if wanted := is_wanted(item):
+            yield item.head
+        for data in _content(archive, filled(item.size)):
+            if wanted:
+                yield data
+    yield END
+
+
 def _bare(name: bytes) -> bytes:
     return name.removesuffix(b"/").removeprefix(b"./")
 

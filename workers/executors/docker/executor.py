@@ -168,11 +168,10 @@ class DockerExecutor(Defaults):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
             self._subpaths.expect(request.mounts)
             with self._hooks.failing(request.execution_id, self.kill):
-                self._launch(request, image, partial(self._before_start, request, image, log))
-        if (
-            self._resumptions.of(self._container(request.execution_id)) is None
-        ):  # else it has the image that it had
-            request.ran(request.image)
+                launch = self._launch(request, image, partial(self._before_start, request, image, log))
+        if self._resumptions.of(self._container(request.execution_id)) is None:
+            if not launch.carried:  # else it has the image that it had, as a resumed one has
+                request.ran(request.image)
         elif RESOLVER in (self._document(request.execution_id) or {}).get("Config", {}).get("Labels", ()):
             self._memberships.recall(request.network_of or request.deployment_id)
         self._preparations.started(request)
@@ -200,7 +199,7 @@ class DockerExecutor(Defaults):
         self._hooks.before_start(request, launch)
         self._record(request, container)
 
-    def _launch(self, request: ExecutionRequest, image: Image, before_start: Callable[[str], None]) -> None:
+    def _launch(self, request: ExecutionRequest, image: Image, before_start: Callable[[str], None]) -> Launch:
         launch = Launch(
             self._engine,
             self._networks,
@@ -216,6 +215,7 @@ class DockerExecutor(Defaults):
             await_firewall=partial(self.firewall.cover_endpoint, request),
         )
         launch.run()
+        return launch
 
     def _endpoint(self, request: ExecutionRequest) -> Endpoint:
         endpoint = self._names.endpoint(request)

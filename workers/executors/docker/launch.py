@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import partial
+from dataclasses import replace
 from typing import cast
 
 import psutil
@@ -24,9 +24,10 @@ from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
-from workers.executors.docker.starting import connecting, subpaths, updates, volumes
-from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
-from workers.executors.order import ExecutionRequest, Inside
+from workers.executors.docker.starting import connecting, first_files, subpaths, updates, volumes
+from workers.executors.docker.starting.carrying import Carrier
+from workers.executors.docker.starting.resuming import CHANGED, Inherited, Resumptions, kept_labels
+from workers.executors.order import ExecutionRequest
 from workers.images.platforms import chosen, inspected
 from workers.network.bridges import Networks
 from workers.network.names.doubles import is_ambiguous
@@ -50,7 +51,8 @@ class Launch:
     1. Create the container without looking for its image first. The image is obtained only when the engine reports that
        it is missing. A name in use means that the execution exists, and it is adopted. With `keep_container`, that
        of the attempt before has got the name first.
-    2. Copy the first files into a new container and into new volumes.
+    2. Copy the first files into a new container and into new volumes. In place of a kept container with other GPUs or
+       ports, it gets the files of that one, which stays until the new one has started.
     3. Connect it to its other networks, and start it. If a network has vanished meanwhile, create that again, once.
     4. Limit its processor time, if it has started with more.
 
@@ -92,6 +94,7 @@ class Launch:
         self._name = provision.container_name(request.node_did, request.execution_id)
         self._asked: NewContainer = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
+        self.carried = False  # whether the container has the image and the files of that one
         self._nano_cpus = 0  # the limit that the container gets after its start
         self._refused: frozenset[str] = frozenset()  # the limits that the engine refused to this container
         self._attached: Endpoint | None = None  # its place in the deployment's networks, if it has one
@@ -112,23 +115,23 @@ class Launch:
             self.run()
 
     def _run(self) -> None:
-        if self._request.workload.keep_container and self._request.attempt > 1:
-            with self._engine.errors("looking for the container of the attempt before"):
-                self._changed |= self._resumptions.take_over(
-                    self._request, self._document()["Labels"][provision.KEPT]
-                )
-        container = self._create_or_find()
+        inherited = self._inherit()
+        container = inherited.resumed["Id"] if inherited.resumed else self._create_or_find()
         if container is None:
             self._limit(self._name)  # the worker that started it may have died before it did this
             return
         resumed = self._resumptions.of(self._name) is not None
         try:
             if resumed:
-                self._renew(container)
+                had = inherited.resumed or self._inspect(container)
+                updates.renew(self._engine, had, self._asked["HostConfig"])
             else:
                 self._demand_image(container)
             with self._mounted(container):
-                self._prepare(container, resumed=resumed)
+                if inherited.source:
+                    Carrier(self._engine, self._request, inherited.source, container).run()
+                elif not resumed:
+                    first_files.put(self._engine, self._request, container)
                 if self._request.cancelled():
                     raise ExecutorError(Cause.STOPPED, "cancelled before the start")
                 self._record(container)
@@ -140,10 +143,20 @@ class Launch:
             if (answered and not resumed) or isinstance(error, LeftOverError):
                 self._discard(container)
             raise
+        if inherited.source:
+            self._resumptions.release(inherited.source)
 
-    def _renew(self, container: str) -> None:
-        """Give an older container its present limits."""
-        updates.renew(self._engine, self._inspect(container), self._asked["HostConfig"])
+    def _inherit(self) -> Inherited:
+        """Take what the attempt before has left. Its files fit only the image that it had."""
+        if not self._request.workload.keep_container or self._request.attempt <= 1:
+            return Inherited()
+        with self._engine.errors("looking for the container of the attempt before"):
+            inherited = self._resumptions.take_over(self._request, self._document()["Labels"])
+        self._changed |= inherited.lost
+        if inherited.source:
+            self._request, self._image_id = replace(self._request, image_id=inherited.source["Image"]), ""
+            self.carried = True
+        return inherited
 
     def _demand_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
@@ -155,49 +168,14 @@ class Launch:
         """Fill the volumes, and hold the folders inside them. An older container may have new volumes, too."""
         request = self._request
         if request.merges or any(mount.new for mount in request.mounts):
-            volumes.fill(self._engine, self._inspect(container), request, self._inside)
+            volumes.fill(self._engine, self._inspect(container), request)
         if not any(mount.subpath for mount in request.mounts):
             return nullcontext()
         return subpaths.held(self._engine, self._inspect(container))
 
-    def _inside(self, container: str) -> Inside:
-        return Inside(self._user(container), partial(self._read, container))
-
-    def _prepare(self, container: str, *, resumed: bool) -> None:
-        """Put the first files into a new container."""
-        request, client = self._request, self._engine.client()
-        if request.scripts and not resumed:
-            with self._engine.errors("copying the provision scripts"):
-                environment = self._inspect(container)["Config"].get("Env") or ()
-                scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
-                client.put_archive(container, "/", scripts)
-        # The engine refuses even an empty archive for a read-only container.
-        if not resumed and (files := [file for file in request.workload.files if file.is_inline]):
-            with self._engine.errors("copying the files"):
-                client.put_archive(container, "/", provision.files_archive(files))
-        if request.copies and not resumed:
-            with self._engine.errors("copying files"):
-                inside = self._inside(container)
-                for _, archive in request.copies:
-                    client.put_archive(container, "/", archive(inside))
-
     def _inspect(self, container: str) -> Container:
         with self._engine.errors("inspecting the container"):
             return cast("Container", self._engine.client().inspect_container(container))
-
-    def _user(self, container: str) -> tuple[int, int]:
-        """Return the uid and gid of the container's user. A name is looked up in the container, as the engine does."""
-        said = str(self._inspect(container)["Config"].get("User") or "0")
-        known = b"".join(self._read(container, "/etc/passwd") or ())
-        return provision.user_ids(said, known.decode(errors="replace"))
-
-    def _read(self, container: str, path: str) -> Iterator[bytes] | None:
-        """Return the content of a file in the container; None if there is none."""
-        try:
-            packed, facts = self._engine.client().get_archive(container, path)
-        except NotFound:
-            return None
-        return None if facts["mode"] & provision.GO_FOLDER else provision.content_of(packed)
 
     def _create_or_find(self) -> str | None:
         """Return the id of the container to start, or None when it was started before.
@@ -298,7 +276,7 @@ class Launch:
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
-            document["Labels"][provision.KEPT] = fingerprint(
+            document["Labels"] |= kept_labels(
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
         if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:

@@ -1,16 +1,18 @@
 """Starts the next attempt of an allocation in the container of the attempt before, so that its files stay.
 
 The container gets the name of the new execution. Its labels cannot change and its log goes on, so a small file with
-that name says whose it is now and where the new attempt begins.
+that name says whose it is now and where the new attempt begins. Its GPUs and ports cannot change either: for
+others, `carrying` brings its files into a new container.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -18,10 +20,10 @@ from docker.errors import APIError
 
 from deployments.access.logs.query import LogQuery
 from node.allowance.rules import DEFAULT_RIGHTS
-from workers.executors.base import EXECUTOR, LABEL, NOTES
+from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import KEPT, PASSING, container_name
+from workers.executors.docker.rules.container import KEPT, KEPT_FILES, PASSING, container_name
 from workers.executors.docker.rules.documents import Container, ListedContainer
 from workers.executors.order import ExecutionRequest
 
@@ -29,6 +31,8 @@ EXECUTION = f"{LABEL}.execution"
 EPOCH = datetime.fromtimestamp(0, UTC)
 # The two streams of a log may be slightly out of order, so the latest time is among its last few lines.
 LAST_LINES = 20
+# The variables with the public addresses of allocations.
+TOLD = re.compile(r"DMS_\w+_(HOST|PORT_[0-9]+)=")
 CHANGED = (
     "it has a new container without the files of the one before, because its secrets or settings have changed"
 )
@@ -41,6 +45,26 @@ class Resumed:
     execution_id: str
     started_before: str
     log_after_ns: int
+
+
+@dataclass(frozen=True, slots=True)
+class Inherited:
+    """What an attempt gets from the one before.
+
+    `resumed` is a container that has the attempt's name now. `source` is one whose files a new container needs.
+    `lost`: the files are gone.
+    """
+
+    resumed: Container | None = None
+    source: Container | None = None
+    lost: bool = False
+
+
+def kept_labels(request: ExecutionRequest, *surroundings: object) -> dict[str, str]:
+    """Return the labels by which a later attempt sees whether it may have the container, or else its files."""
+    own = tuple(entry for entry in request.workload.environment if not TOLD.match(entry))
+    ungranted = replace(request, ports=(), hosts={}, workload=replace(request.workload, environment=own))
+    return {KEPT: fingerprint(request, *surroundings), KEPT_FILES: fingerprint(ungranted)}
 
 
 def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
@@ -111,26 +135,50 @@ class Resumptions:
                 document["State"] = {"Status": "created"}
         return document
 
-    def take_over(self, request: ExecutionRequest, digest: str) -> bool:
-        """Give the execution the container of an earlier attempt, if it has the fingerprint `digest`.
+    def take_over(self, request: ExecutionRequest, labels: Mapping[str, str]) -> Inherited:
+        """Give the execution the container that ran last, or its files, as far as it has these `kept_labels`.
 
-        Remove the allocation's other containers. Return whether the files of one were lost that way.
+        Remove the allocation's other containers. One that never started may have only a part of the files.
         """
-        client, name = self._engine.client(), container_name(self._node_did, request.execution_id)
+        name, listed = f"/{container_name(self._node_did, request.execution_id)}", self._kept(request)
+        own = next((kept for kept in listed if name in kept["Names"]), None)
+        ran = [kept for kept in listed if kept["State"] != "created"]
+        last = max(ran, key=lambda kept: int(kept["Labels"][f"{LABEL}.attempt"]), default=None)
+        if (
+            last is None or own in ran or not request.resumes
+        ):  # with `own`, a worker before this one came further
+            self._remove_all(listed, but=own)
+            return Inherited()
+        same = {label for label in (KEPT, KEPT_FILES) if last["Labels"].get(label) == labels[label]}
+        if not same or last["State"] not in ("exited", "running"):
+            self._remove_all(listed, but=None)
+            return Inherited(lost=True)
+        self._remove_all(listed, but=last)
+        client = self._engine.client()
+        if last["State"] == "running":
+            client.stop(last["Id"], timeout=0)  # its attempt was given up while the node was lost
+        container = client.inspect_container(last["Id"])
+        if KEPT not in same:
+            return Inherited(source=container)
+        self._rename(container, request.execution_id)
+        self._forget(self.execution_id(last["Names"][0], last["Labels"]))
+        return Inherited(resumed=container)
+
+    def release(self, source: Container) -> None:
+        """Remove a container whose successor has started. If that fails, the next attempt does it."""
+        with suppress(APIError, ExecutorError, OSError):
+            self._remove(
+                {"Id": source["Id"], "Names": [source["Name"]], "Labels": source["Config"]["Labels"]}
+            )
+
+    def _kept(self, request: ExecutionRequest) -> list[ListedContainer]:
         marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.allocation={request.allocation_id}", KEPT]
-        listed = client.containers(all=True, filters={"label": marks})
-        if any(f"/{name}" in one["Names"] for one in listed):
-            return False  # a worker before this one came further
-        taken = False
-        for one in listed:
-            fits = request.resumes and one["Labels"][KEPT] == digest and one["State"] in ("exited", "running")
-            if fits and not taken:
-                self._rename(one["Id"], request.execution_id)
-                self._forget(self.execution_id(one["Names"][0], one["Labels"]))
-                taken = True
-            else:
-                self._remove(one)
-        return request.resumes and not taken and any(one["State"] != "created" for one in listed)
+        return list(self._engine.client().containers(all=True, filters={"label": marks}))
+
+    def _remove_all(self, listed: Sequence[ListedContainer], *, but: ListedContainer | None) -> None:
+        for container in listed:
+            if container is not but:
+                self._remove(container)
 
     def clear(self, deployment_id: str, kept: Sequence[str]) -> None:
         """Remove the containers of an ended deployment that waited for an attempt, or through which files passed.
@@ -153,15 +201,15 @@ class Resumptions:
                 raise
         self._forget(self.execution_id(listed["Names"][0], listed["Labels"]))
 
-    def _rename(self, container: str, execution_id: str) -> None:
+    def _rename(self, container: Container, execution_id: str) -> None:
         client, name = self._engine.client(), container_name(self._node_did, execution_id)
-        if client.inspect_container(container)["State"].get("Running"):
-            client.stop(container, timeout=0)  # its attempt was given up while the node was lost
-        last = logs.read(self._engine, container, LogQuery(tail=LAST_LINES, timestamps=True), lambda: False)
+        last = logs.read(
+            self._engine, container["Id"], LogQuery(tail=LAST_LINES, timestamps=True), lambda: False
+        )
         after_ns = max((at_ns for pieces in last for at_ns, _, _ in pieces), default=0)
-        started = str(client.inspect_container(container)["State"]["StartedAt"])
+        started = str(container["State"]["StartedAt"])
         self._folder.mkdir(parents=True, exist_ok=True)
         temporary = self._folder / f"{name}.new"
         temporary.write_text(json.dumps(asdict(Resumed(execution_id, started, after_ns))))
         temporary.replace(self._folder / name)
-        client.rename(container, name)
+        client.rename(container["Id"], name)

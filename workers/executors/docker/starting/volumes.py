@@ -19,7 +19,8 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
 from workers.executors.docker.rules.documents import Container, Image, NewContainer, NewMount
 from workers.executors.docker.rules.mounts import engine_volumes
-from workers.executors.order import BEGINS, ExecutionRequest, Inside, Mount, Unnamed
+from workers.executors.docker.starting.first_files import inside_of
+from workers.executors.order import BEGINS, ExecutionRequest, Mount, Unnamed
 from workers.images.platforms import of_container
 from workers.storage.volume.folders import filling, is_reserved
 
@@ -41,13 +42,11 @@ def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:
     return sorted(path for path in paths if engine.is_local and path != "/" and not is_reserved(path))
 
 
-def fill(
-    engine: Engine, container: Container, request: ExecutionRequest, inside: Callable[[str], Inside]
-) -> None:
+def fill(engine: Engine, container: Container, request: ExecutionRequest) -> None:
     """Give the new volumes of an inspected container their first files, and bring the others up to date.
 
     A new volume gets its bundle, or else what the image has at its place. The container itself cannot serve: its mounts
-    hide the image's files, may be read-only, and one may lie inside another. `inside` looks into a container.
+    hide the image's files, may be read-only, and one may lie inside another.
     """
     with engine.errors("filling a volume"), ExitStack() as made:
         bare = cache(lambda: made.enter_context(_unstarted(engine, container)))
@@ -56,12 +55,12 @@ def fill(
             for folder in new & beginnings.keys():
                 bind: NewMount = {"Type": "bind", "Source": str(folder), "Target": BEGINS}
                 with _unstarted(engine, container, bind) as writer:
-                    engine.client().put_archive(writer, "/", beginnings[folder](inside(bare())))
+                    engine.client().put_archive(writer, "/", beginnings[folder](inside_of(engine, bare())))
             for mount in request.mounts:
                 if mount.source in new - beginnings.keys() and not (mount.nocopy or mount.subpath):
                     _copy(engine, container, bare(), mount)
         for merge in request.merges:
-            merge(inside(bare()).user)
+            merge(inside_of(engine, bare()).user)
 
 
 def rescue(engine: Engine, container: Container, unnamed: Unnamed, alive: Callable[[], None]) -> None:

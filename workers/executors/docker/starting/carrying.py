@@ -1,0 +1,125 @@
+"""Carries the files of a kept container into a new one of the same image, which has other GPUs or ports.
+
+The new container's own layer becomes what the old one's was. A commit would be quicker. But its image would hold the
+secrets of the environment, add a layer each time, and keep deleted files where no disk limit counts them.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import tarfile
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing, suppress
+from typing import Final
+
+from docker.errors import APIError
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.spec.formats.archives import BUFFER_BYTES, END, Broken, Item, gathered, opened, selected
+from node.machine.rules.quantities import show_bytes
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.documents import Container
+from workers.executors.docker.rules.mounts import engine_volumes
+from workers.executors.order import ExecutionRequest
+
+# Kinds in the engine's list of changes.
+ADDED, DELETED = 1, 2
+DOING: Final = "copying the files of its earlier container"
+# The engine's list has a replacement character for each byte of a name that is not UTF-8.
+UNDECODED: Final = re.compile("[\udc80-\udcff]")
+
+
+class Carrier:
+    """Copies from an inspected container that has ended into one that was never started. The first stays as it is."""
+
+    def __init__(self, engine: Engine, request: ExecutionRequest, source: Container, target: str) -> None:
+        self._engine, self._request, self._source, self._target = engine, request, source, target
+        self._copied_bytes = 0
+
+    def run(self) -> None:
+        """Copy everything. After an ExecutorError the target is incomplete, and must not start."""
+        self._request.progress(DOING)
+        with self._engine.errors(DOING):
+            if not self._request.workload.read_only:
+                self._copy_layer()
+            client = self._engine.client()
+            for mount in engine_volumes(self._source):
+                content, _ = client.get_archive(self._source["Id"], f"{mount['Destination']}/.")
+                with closing(content):
+                    client.put_archive(self._target, mount["Destination"], self._watched(content))
+
+    def _copy_layer(self) -> None:
+        client, changes = self._engine.client(), self._changes(self._source["Id"])
+        deleted = {path for path, kind in changes.items() if kind == DELETED}
+        topmost = [path for path in deleted if posixpath.dirname(path) not in deleted]
+        for path in topmost:
+            self._delete(path)
+        # The engine makes the mount points for any archive. Its list then shows them, with links resolved.
+        client.put_archive(self._target, "/", END)
+        made = self._changes(self._target)
+        if left := [path for path in topmost if made.get(path) != DELETED]:
+            raise ExecutorError(Cause.START_FAILED, f"{DOING}: the engine does not delete {left[0]!r}")
+        mount_points = {path for path, kind in made.items() if kind == ADDED} - {
+            *map(posixpath.dirname, made)
+        }
+        mount_points |= {mount["Destination"] for mount in self._source.get("Mounts") or ()}
+        with closing(archive := self._archive(changes.keys() - deleted - mount_points)):
+            client.put_archive(self._target, "/", archive)
+
+    def _changes(self, container: str) -> dict[str, int]:
+        """Return the kind of change for each path at which a container differs from its image."""
+        listed = self._engine.fetch(
+            f"/containers/{container}/changes", timeout_s=NUMBERS.docker_pull_timeout_s
+        )
+        return {change["Path"]: change["Kind"] for change in listed or ()}
+
+    def _delete(self, path: str) -> None:
+        """Delete a file or a folder of the target, in which no program can run yet.
+
+        The engine has no call for that. It does remove what is in the way of a hard link, and then fails to link the
+        path to itself.
+        """
+        self._demand_wanted()
+        link = tarfile.TarInfo(path.lstrip("/"))
+        link.type, link.linkname = tarfile.LNKTYPE, link.name
+        with suppress(APIError):
+            self._engine.client().put_archive(self._target, "/", link.tobuf(tarfile.PAX_FORMAT) + END)
+
+    def _archive(self, paths: set[str]) -> Generator[bytes]:
+        """Yield an archive of these paths. Only an export leaves the volumes out and keeps all hard links."""
+
+        def is_wanted(item: Item) -> bool:
+            name = UNDECODED.sub("\ufffd", item.name.decode(errors="surrogateescape"))
+            if wanted := posixpath.normpath(f"/{name}") in paths:
+                self._count(item.size)
+            return wanted
+
+        path, timeout_s = f"/containers/{self._source['Id']}/export", NUMBERS.docker_pull_timeout_s
+        with self._engine.open("GET", path, params={}, read_timeout_s=timeout_s) as export:
+            try:
+                yield from gathered(
+                    selected(opened(self._watched(export.iter_content(BUFFER_BYTES))), is_wanted)
+                )
+            except Broken as fault:
+                raise ExecutorError(Cause.START_FAILED, f"{DOING}: {fault}", transient=True) from None
+
+    def _count(self, size: int) -> None:
+        """Refuse more than the allocation's disk. An archive has no holes, so a sparse file could fill the machine."""
+        self._copied_bytes += size
+        if self._copied_bytes > (most := max(self._request.disk_bytes, self._request.disk_limit_bytes)):
+            detail = (
+                f"{DOING}: they have more than its disk of {show_bytes(most)}; "
+                "start it when its earlier GPUs and ports are free"
+            )
+            raise ExecutorError(Cause.START_FAILED, detail)
+
+    def _watched(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        for chunk in chunks:
+            self._demand_wanted()
+            yield chunk
+
+    def _demand_wanted(self) -> None:
+        if self._request.cancelled():
+            raise ExecutorError(Cause.STOPPED, "cancelled before the start")

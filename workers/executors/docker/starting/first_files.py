@@ -1,0 +1,48 @@
+"""Puts the provision scripts and the files of the ensemble into a container that has not started yet."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from docker.errors import NotFound
+
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules import container as provision
+from workers.executors.order import ExecutionRequest, Inside
+
+
+def put(engine: Engine, request: ExecutionRequest, container: str) -> None:
+    """Put the first files into a new container."""
+    client = engine.client()
+    if request.scripts:
+        with engine.errors("copying the provision scripts"):
+            environment = client.inspect_container(container)["Config"].get("Env") or ()
+            scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
+            client.put_archive(container, "/", scripts)
+    # The engine refuses even an empty archive for a read-only container.
+    if files := [file for file in request.workload.files if file.is_inline]:
+        with engine.errors("copying the files"):
+            client.put_archive(container, "/", provision.files_archive(files))
+    if request.copies:
+        with engine.errors("copying files"):
+            inside = inside_of(engine, container)
+            for _, archive in request.copies:
+                client.put_archive(container, "/", archive(inside))
+
+
+def inside_of(engine: Engine, container: str) -> Inside:
+    """Return the user and the files of a container. A user's name is looked up inside, as the engine does."""
+    read = partial(_read, engine, container)
+    user = str(engine.client().inspect_container(container)["Config"].get("User") or "0")
+    passwd = b"".join(read("/etc/passwd") or ())
+    return Inside(provision.user_ids(user, passwd.decode(errors="replace")), read)
+
+
+def _read(engine: Engine, container: str, path: str) -> Iterator[bytes] | None:
+    """Return the content of a file in the container; None if there is none."""
+    try:
+        packed, facts = engine.client().get_archive(container, path)
+    except NotFound:
+        return None
+    return None if facts["mode"] & provision.GO_FOLDER else provision.content_of(packed)
