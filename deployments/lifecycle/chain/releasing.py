@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.lifecycle.array import services as arrays
 from deployments.lifecycle.array.settling import Awaited
-from deployments.lifecycle.chain.selectors import Job, job_of, waiting_reason, waits_of
+from deployments.lifecycle.chain.selectors import Chained, chained_get, waiting_reason, waits_of
 from deployments.lifecycle.chain.waits import demand_possible, has_ended, never, with_results
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.lifecycle.version.services import version_add
@@ -36,7 +36,7 @@ PASSING: Final = ("quota_exceeded", "disk_full")
 
 def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
     """Meet the waits of a deployment or an array whose predecessors have ended, and release it after the last one."""
-    waits, waiter = list(waits_of(key)), job_of(key)
+    waits, waiter = list(waits_of(key)), chained_get(key)
     if not waits or waiter is None:
         return
     try:
@@ -55,7 +55,7 @@ def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
 
 
 def _meet(wait: Wait, owner: Identity, awaited: Awaited, gather: Gather) -> None:
-    if (before := job_of(wait.after)) is None:
+    if (before := chained_get(wait.after)) is None:
         raise never(f"{wait.name} is deleted")
     demand_possible(owner, wait, before)
     if not has_ended(before):
@@ -69,28 +69,28 @@ def _meet(wait: Wait, owner: Identity, awaited: Awaited, gather: Gather) -> None
     Wait.objects.filter(pk=wait.pk).update(met=True, bundle=wait.bundle)
 
 
-def _sources(job: Job) -> list[tuple[str, Allocation]]:
+def _sources(work: Chained) -> list[tuple[str, Allocation]]:
     """Return the allocations that have run, with their folders: the index of a task, and the name of one of several."""
-    if isinstance(job, Array):
-        ended = job.tasks.filter(state__in=(TaskState.DONE, TaskState.FAILED))
+    if isinstance(work, Array):
+        ended = work.tasks.filter(state__in=(TaskState.DONE, TaskState.FAILED))
         indices = {key: f"{index}/" for key, index in ended.values_list("deployment", "index")}
         rows = Allocation.objects.filter(deployment__in=ended.values("deployment"))
     else:
-        indices, rows = {}, Allocation.objects.filter(deployment=job)
+        indices, rows = {}, Allocation.objects.filter(deployment=work)
     ran = list(rows.filter(current=True).exclude(attempt=0).select_related("node", "deployment"))
-    several = len(ensemble_of(job.ensemble).allocations) > 1
+    several = len(ensemble_of(work.ensemble).allocations) > 1
     return [(indices.get(row.deployment_id, "") + row.name * several, row) for row in ran]
 
 
-def _locked(waiter: Job) -> Job | None:
+def _locked(waiter: Chained) -> Chained | None:
     """Return the row of a waiter, locked until the transaction ends; None if it no longer waits."""
-    row: Job | None = type(waiter).objects.select_for_update(no_key=True).filter(pk=waiter.pk).first()
+    row: Chained | None = type(waiter).objects.select_for_update(no_key=True).filter(pk=waiter.pk).first()
     storing = row is not None and row.reason == arrays.STORING
     return row if not storing and waits_of(waiter.pk).exists() else None
 
 
 @transaction.atomic
-def _release(waiter: Job, waits: Sequence[Wait]) -> None:
+def _release(waiter: Chained, waits: Sequence[Wait]) -> None:
     row = _locked(waiter)
     if isinstance(row, Array):
         row.ensemble = ensemble_document(with_results(ensemble_of(row.ensemble), waits))
@@ -123,7 +123,7 @@ def _deployment_release(deployment: Deployment, waits: Sequence[Wait], now: date
 
 
 @transaction.atomic
-def _say(waiter: Job, reason: str) -> None:
+def _say(waiter: Chained, reason: str) -> None:
     if waiter.reason != reason and (row := _locked(waiter)):
         type(row).objects.filter(pk=row.pk).update(reason=reason)
         if isinstance(row, Array):
@@ -133,7 +133,7 @@ def _say(waiter: Job, reason: str) -> None:
 
 
 @transaction.atomic
-def _fail(waiter: Job, reason: str) -> None:
+def _fail(waiter: Chained, reason: str) -> None:
     """Fail a waiter. It keeps its waits, so it waits again if somebody starts it again."""
     row = _locked(waiter)
     if isinstance(row, Array):

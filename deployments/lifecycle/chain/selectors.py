@@ -10,7 +10,7 @@ from django.db.models.functions import Coalesce
 from deployments.models import Array, Deployment, Wait
 from deployments.rules.states import PREPARING, UNFINISHED, ArrayState, Desired
 
-Job = Deployment | Array
+Chained = Deployment | Array
 
 
 def open_waits() -> QuerySet[Wait]:
@@ -26,7 +26,7 @@ def waits_of(key: str) -> QuerySet[Wait]:
     return open_waits().filter(Q(deployment=key) | Q(array=key))
 
 
-def job_of(key: str) -> Job | None:
+def chained_get(key: str) -> Chained | None:
     """Return the deployment or the array with this id."""
     deployments, arrays = (model.objects.select_related("owner", "team") for model in (Deployment, Array))
     return deployments.filter(pk=key).first() or arrays.filter(pk=key).first()

@@ -14,7 +14,7 @@ from deployments.access.exec.services import EXEC
 from deployments.access.sharing.checks import capability_refused
 from deployments.given import read_given
 from deployments.lifecycle.array import selectors as arrays
-from deployments.lifecycle.chain.selectors import Job, job_of, open_waits, waits_of
+from deployments.lifecycle.chain.selectors import Chained, chained_get, open_waits, waits_of
 from deployments.messages import After
 from deployments.models import Array, Deployment, Wait
 from deployments.rules.outcomes import Outcome
@@ -58,9 +58,9 @@ def waits_for(owner: Identity, name: str, ensemble: Ensemble, asked: Sequence[Af
     return waits
 
 
-def _named(owner: Identity, key: str) -> Job:
+def _named(owner: Identity, key: str) -> Chained:
     """Return the deployment or array that a name means: the owner's own before others, and then the newer one."""
-    found: list[Job] = []
+    found: list[Chained] = []
     for get in (deployments.deployment_get, arrays.array_get):
         try:
             found.append(get(owner, key))
@@ -71,20 +71,20 @@ def _named(owner: Identity, key: str) -> Job:
         missing = not_found("deployment or array", key)
         missing.hint = "submit it first, and give its name or its id"
         raise missing
-    return max(found, key=lambda job: (job.owner_id == owner.pk, job.created_at))
+    return max(found, key=lambda work: (work.owner_id == owner.pk, work.created_at))
 
 
-def _refuse_circle(owner: Identity, name: str, first: Job) -> None:
+def _refuse_circle(owner: Identity, name: str, first: Chained) -> None:
     """Raise Refusal if `first` is, or waits through others for, unfinished work with the name of the new one."""
     seen, ways = {first.pk}, [(first, [name])]
     while ways:
-        job, way = ways.pop()
-        if (job.owner_id, job.name) == (owner.pk, name) and not has_ended(job):
+        work, way = ways.pop()
+        if (work.owner_id, work.name) == (owner.pk, name) and not has_ended(work):
             raise _circle(way)
-        for key in set(waits_of(job.pk).filter(met=False).values_list("after", flat=True)) - seen:
+        for key in set(waits_of(work.pk).filter(met=False).values_list("after", flat=True)) - seen:
             seen.add(key)
-            if before := job_of(key):
-                ways.append((before, [*way, job.name if job.owner_id == owner.pk else "..."]))
+            if before := chained_get(key):
+                ways.append((before, [*way, work.name if work.owner_id == owner.pk else "..."]))
 
 
 def _circle(names: Sequence[str]) -> Refusal:
@@ -92,12 +92,12 @@ def _circle(names: Sequence[str]) -> Refusal:
     return Refusal("circle", text, status=422, hint="give the new one another name")
 
 
-def has_ended(job: Job) -> bool:
+def has_ended(work: Chained) -> bool:
     """Say whether a deployment or an array has ended, in whatever way."""
-    return job.ended if isinstance(job, Array) else job.status in TERMINAL
+    return work.ended if isinstance(work, Array) else work.status in TERMINAL
 
 
-def demand_possible(owner: Identity, wait: Wait, before: Job) -> None:
+def demand_possible(owner: Identity, wait: Wait, before: Chained) -> None:
     """Raise Refusal if the owner has no right to the predecessor now, or if it has ended otherwise than wanted."""
     for path in (STATUS, EXEC) if wait.path else (STATUS,):
         if refusal := capability_refused(owner, path):
@@ -121,7 +121,7 @@ def demand_possible(owner: Identity, wait: Wait, before: Job) -> None:
         raise never(f"{wait.name} {how}", "run that again first; --after-end waits for any end")
 
 
-def _demand_results(wait: Wait, before: Job) -> None:
+def _demand_results(wait: Wait, before: Chained) -> None:
     if wait.path and not any(spec.results for spec in ensemble_of(before.ensemble).allocations.values()):
         raise never(f"{wait.name} keeps no results", "submit that one with `results`, or name no path here")
 

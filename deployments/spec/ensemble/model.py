@@ -169,11 +169,6 @@ class Ensemble(Spec):
         return replace(self, timing=timing)
 
     @property
-    def sealed(self) -> bool:
-        """Whether its workloads shall have no way out of their deployment."""
-        return self.egress == NO_EGRESS
-
-    @property
     def max_runtime_s(self) -> float:
         """The longest time from Running to the end of the deployment, 0 for any."""
         return self.max_runtime_ns / 1e9

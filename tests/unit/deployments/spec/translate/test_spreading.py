@@ -129,8 +129,8 @@ def test_any_spread_project_keeps_each_volume_on_one_node_in_any_order(seed: int
 
 
 def test_a_project_can_ask_for_no_way_out() -> None:
-    assert ensemble("x-dms: {egress: none}\nservices: {web: {image: a}}").sealed
-    assert not ensemble("services: {web: {image: a}}").sealed
+    assert ensemble("x-dms: {egress: none}\nservices: {web: {image: a}}").egress == "none"
+    assert not ensemble("services: {web: {image: a}}").egress
 
 
 @pytest.mark.parametrize(
