@@ -113,7 +113,9 @@ def array_retried(call: Call, request: messages.RetryRequest) -> messages.RetryR
         raise Refusal(
             "not_authorized", text, status=403, hint="its tasks count against their quota and budget"
         )
-    if (array.failed or array.cancelled) and not (agreed or (array.agreed and not resized)):
+    if (array.failed or array.cancelled or (resized and array.waiting)) and not (
+        agreed or (array.agreed and not resized)
+    ):
         demand_price(array, resized or read_given(array.ensemble))
     array, again = array_retry(array, agreed=agreed, resized=resized.parsed.required() if resized else None)
     return messages.RetryResponse(array=_view(array), again=again)

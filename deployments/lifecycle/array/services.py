@@ -15,6 +15,7 @@ from django.utils import timezone
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.given import Given, completed, with_runtime
 from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
@@ -178,8 +179,12 @@ def array_retry(array: Array, *, agreed: bool, resized: Ensemble | None = None) 
         raise Refusal("array_not_ended", detail, status=409, hint="try again when its tasks have stopped")
     rest = array.tasks.filter(state__in=(TaskState.FAILED, TaskState.CANCELLED))
     again = rest.update(state=TaskState.WAITING, failures=0, losses=0, next_at=None, ended_at=None)
-    if not again:
+    if not again and resized is None:
         return array, 0
+    if not again and not array.waiting:
+        detail = f"no task of {array.name} has failed or waits, so none would get the new size or time"
+        hint = f"submit a new array, or stop unfinished tasks first: {DMS} array cancel {array.name}"
+        raise Refusal("nothing_to_retry", detail, status=409, hint=hint)
     if array.ended:
         _demand_place(array.owner, 0)
         array.started_at = None

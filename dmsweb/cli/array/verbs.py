@@ -134,6 +134,8 @@ def retry(
     answer = call_agreed(session, "/dms/node/deployment/array/retry", {"ID": name, **asked}, yes=yes)
     found = answer["Array"]
     said = f"{found['Name']}: {answer['Again']:,} to run again; {progress_of(found)}"
+    if asked:
+        said += "; the tasks that wait have the new size or time"
     if not (waits or into):
         session.show(answer, said)
         return

@@ -111,6 +111,20 @@ def test_retry_runs_only_the_failed_tasks_again(site: People) -> None:
     assert (array.row.state, [array.task(n).tries for n in range(3)]) == ("completed", [1, 2, 1])
 
 
+def test_retry_resizes_the_waiting_tasks_though_none_has_failed(site: People) -> None:
+    array = batch(site, "0-1%1")
+    assert ask(array.owner, "array/retry", ID="sweep", RAMBytes=1 << 29)["Again"] == 0
+    array.finish()
+    sizes = [array.task(index).deployment.allocations.get().resources.ram_bytes for index in (0, 1)]
+    assert sizes == [1 << 28, 1 << 29]
+
+
+def test_retry_refuses_a_size_that_no_task_would_get(site: People) -> None:
+    array = batch(site, "0")
+    with pytest.raises(Refusal, match="none would get the new size"):
+        ask(array.owner, "array/retry", ID="sweep", RAMBytes=1 << 29)
+
+
 def test_a_task_is_done_when_its_results_are_here_and_holds_no_place_meanwhile(site: People) -> None:
     array = batch(site, "0-1%1")
     array.coming.add(array.task(0).deployment_id)
