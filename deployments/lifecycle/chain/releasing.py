@@ -15,7 +15,13 @@ from deployments import gate
 from deployments.lifecycle.array import services as arrays
 from deployments.lifecycle.array.settling import Awaited
 from deployments.lifecycle.chain.selectors import Chained, chained_get, waiting_reason, waits_of
-from deployments.lifecycle.chain.waits import demand_possible, has_ended, never, with_results
+from deployments.lifecycle.chain.waits import (
+    demand_possible,
+    has_ended,
+    never,
+    results_are_gone,
+    with_results,
+)
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.lifecycle.version.services import version_add
 from deployments.models import Allocation, Array, Deployment, Wait
@@ -41,6 +47,7 @@ def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
         return
     try:
         for wait in waits:
+            wait.met = wait.met and not results_are_gone(waiter.owner, wait)
             if not wait.met:
                 _meet(wait, waiter.owner, awaited, gather)
         if all(wait.met for wait in waits):

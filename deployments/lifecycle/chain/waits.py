@@ -8,6 +8,7 @@ from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import selectors as deployments
 from deployments.access.exec.services import EXEC
@@ -20,8 +21,9 @@ from deployments.models import Array, Deployment, Wait
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import TERMINAL, ArrayState
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
-from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import File
+from deployments.storage.files.services import store_of
 
 STATUS: Final = "/dms/node/deployment/status"
 # Stands for results that do not exist yet, so that the parser can check their mount.
@@ -134,8 +136,41 @@ def never(fact: str, hint: str = "") -> Refusal:
 def with_results(ensemble: Ensemble, waits: Iterable[Wait]) -> Ensemble:
     """Return the ensemble in which each allocation mounts the results of the predecessors, read-only."""
     mounts = [File(path=wait.path, bundle=wait.bundle or SOME_DIGEST) for wait in waits if wait.path]
-    specs = {
-        name: replace(spec, workload=replace(spec.workload, files=(*spec.workload.files, *mounts)))
-        for name, spec in ensemble.allocations.items()
-    }
+    specs = {name: _mounting(spec, mounts) for name, spec in ensemble.allocations.items()}
     return replace(ensemble, allocations=specs)
+
+
+def with_results_again(deployment: Deployment, ensemble: Ensemble) -> Ensemble:
+    """Return the next version of a deployment with the results that it has waited for, which its file does not name.
+
+    An allocation that mounts something at their path keeps that. Raise Refusal if needed results are gone.
+    """
+    specs = dict(ensemble.allocations)
+    for wait in deployment.waits.exclude(bundle=""):
+        lacking = [name for name, spec in specs.items() if wait.path not in _mount_points(spec)]
+        if lacking and results_are_gone(deployment.owner, wait):
+            text = (
+                f"the results of {wait.name}, which {deployment.name} has at {wait.path}, are no longer kept"
+            )
+            hint = f"submit it anew: {DMS} deploy --replace --after {wait.name}:{wait.path}"
+            raise Refusal("files_missing", text, status=409, hint=hint)
+        specs |= {
+            name: _mounting(specs[name], [File(path=wait.path, bundle=wait.bundle)]) for name in lacking
+        }
+    mounting = replace(ensemble, allocations=specs)
+    if specs != ensemble.allocations:
+        read_given(ensemble_document(mounting))  # not every executor can mount them
+    return mounting
+
+
+def results_are_gone(owner: Identity, wait: Wait) -> bool:
+    """Say whether the site has lost the results that it had stored for a wait, as after a restore."""
+    return bool(wait.bundle) and not store_of(owner).has(wait.bundle)
+
+
+def _mounting(spec: AllocationSpec, mounts: Iterable[File]) -> AllocationSpec:
+    return replace(spec, workload=replace(spec.workload, files=(*spec.workload.files, *mounts)))
+
+
+def _mount_points(spec: AllocationSpec) -> set[str]:
+    return {file.path for file in spec.workload.files} | {volume.mount_destination for volume in spec.volumes}

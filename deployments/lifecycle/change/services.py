@@ -18,6 +18,7 @@ from deployments.engine.advance import locked
 from deployments.engine.update.changes import change_to, refuse_change, refuse_leaving_volumes
 from deployments.engine.wishes import deployment_start
 from deployments.given import completed
+from deployments.lifecycle.chain.waits import with_results_again
 from deployments.lifecycle.change.rights import Bounds, files_hand_over, is_guest
 from deployments.lifecycle.change.rules.difference import Difference, difference, with_unreached
 from deployments.lifecycle.change.selectors import entries_of, listed, with_files
@@ -81,6 +82,7 @@ def change_of(
     ensemble = names_adopted(ensemble, wanted)
     if guest:
         files_hand_over(deployment, author, ensemble)
+    ensemble = with_results_again(deployment, ensemble)
     config, notices = completed(owner, ensemble)
     if guest:
         config = Bounds(deployment, author).demand(ensemble, config)
