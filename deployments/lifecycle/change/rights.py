@@ -1,7 +1,7 @@
 """The bounds of a version that somebody other than the deployment's owner writes.
 
-Every version runs as the owner: with their secrets, files, volumes, images and allowances. A colleague, and a token
-for one deployment, may use only those that the deployment has already.
+Every version runs as the owner: with their secrets, files, volumes, datasets, images and allowances. A colleague, and
+a token for one deployment, may use only those that the deployment has already.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from deployments.lifecycle.change.rules.reach import Kind, Thing, images_of, ope
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Deployment
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import mountable_by
 from deployments.storage.files.services import demand_bundles, store_of, store_with
 from deployments.storage.secret.rules.registries import host_in, registry_of
 from deployments.storage.secret.selectors import usable_by
@@ -106,9 +107,25 @@ class Bounds:
                 return shared and not bound_to(self._author)
             case Kind.VOLUME:
                 return self._new_volume(thing)
+            case Kind.DATASET:
+                return self._known_dataset(thing.use)
             case Kind.IMAGE:
                 return open_to_all(thing) or not (unclear(thing) or self._needs_login(thing))
         return False
+
+    def _known_dataset(self, digest: str) -> bool:
+        """Say whether the deployment mounts another version of this dataset, or the author may mount it anyway."""
+        mounted = [thing.use for thing in self._given if thing.kind is Kind.DATASET]
+        if (
+            mountable_by(self._owner)
+            .filter(versions__digest=digest)
+            .filter(versions__digest__in=mounted)
+            .exists()
+        ):
+            return True
+        return (
+            not bound_to(self._author) and mountable_by(self._author).filter(versions__digest=digest).exists()
+        )
 
     def _new_volume(self, thing: Thing) -> bool:
         """Say whether a volume is new, or only this deployment has had it. Its name must not fit later projects."""

@@ -1,4 +1,4 @@
-"""The things of its owner that an ensemble reaches: secrets, volumes, images, logins and allowances."""
+"""The things of its owner that an ensemble reaches: secrets, volumes, datasets, images, logins and allowances."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ class Kind(StrEnum):
 
     SECRET = "the secret"  # noqa: S105
     VOLUME = "the volume"
+    DATASET = "the dataset"
     IMAGE = "the image"
     LOGIN = "the registry login"
     ALLOWANCE = "the allowance"
@@ -63,6 +64,7 @@ def _things(spec: AllocationSpec, dockerfile: Dockerfile) -> Iterator[Thing]:
         yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}r")
         if not volume.read_only:
             yield Thing(Kind.VOLUME, volume.src or volume.name, f"{use}w")
+    yield from (Thing(Kind.DATASET, file.dataset, file.digest) for file in workload.datasets)
     images = list(images_of(spec, dockerfile))
     yield from images
     if (login := workload.registry_login) and login.secret:
