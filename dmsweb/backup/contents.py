@@ -59,6 +59,11 @@ VOLUMES: Final = Rule(
 # The first rule that has a path counts.
 RULES: Final = (
     UPLOADS,
+    Rule(
+        "the originals of datasets; copy them yourself, or publish them again",
+        ("work/volumes/*/.datasets",),
+        each=True,
+    ),
     VOLUMES,
     RESULTS,
     LOGS,

@@ -11,7 +11,7 @@ from django.db import connection
 
 from capabilities.rules.product import DMS
 from deployments.access.logs.text import notice
-from deployments.models import Allocation, DeploymentEvent, VmImage
+from deployments.models import Allocation, DatasetVersion, DeploymentEvent, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.formats.results import Left
@@ -21,12 +21,14 @@ from node.backup.selectors import open_runs
 from node.backup.services import site_did
 from node.models import Peer
 from node.volume.people import folder_name, owners_part
+from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.results import results_of
 from workers.storage.files.store import Store, stores
 from workers.streams.log.files import MISSING
 from workers.streams.log.storage import attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
+NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} volume publish"
 NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
 
 
@@ -59,9 +61,9 @@ def upload_files(home: Path) -> dict[str, Path]:
 
 
 def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
-    """Mark the rows of a restored site whose files are missing, and return the VM images among them.
+    """Mark the rows of a restored site whose files are missing, and return the VM images and datasets among them.
 
-    Django's home is the restored one. The files of an image may be in any of `homes`. `logs`: the backup has them.
+    Django's home is the restored one. Their files may be in any of `homes`. `logs`: the backup has them.
     """
     open_runs().delete()  # the backup was made in the middle of one
     _mark_results()
@@ -74,7 +76,22 @@ def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
     VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
         state=VmImage.State.FAILED, progress=NO_IMAGE
     )
-    return [LeftOut(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost]
+    images = [LeftOut(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost]
+    return images + _mark_datasets(homes)
+
+
+def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
+    """Let nothing mount the versions without an original. They are ready again when somebody has copied that."""
+    lost = []
+    for version in DatasetVersion.objects.filter(state=DatasetVersion.State.READY).select_related(
+        "dataset__owner"
+    ):
+        owner = version.dataset.owner
+        if not any(DatasetStore.originals(owner.did, home).has(version.digest) for home in homes):
+            version.state, version.note = DatasetVersion.State.FAILED, NO_DATASET
+            version.save(update_fields=["state", "note"])
+            lost.append(LeftOut(what=f"the dataset {version} of {owner}; publish it again", paths=[]))
+    return lost
 
 
 def _mark_results() -> None:

@@ -20,6 +20,7 @@ from deployments.lifecycle.version.services import version_next
 from deployments.models import Deployment
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import demand_datasets
 from deployments.storage.transfer.moving import demand_movable, volumes_on
 from deployments.storage.transfer.services import demand_possible
 from deployments.storage.volume.places import places_of
@@ -85,6 +86,7 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
             "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
         )
     demand_movable(deployment, origins)
+    demand_datasets(deployment.owner, ensemble)
     volumes = volumes_on(deployment, origins)
     for volume in (one for listed in volumes.values() for one in listed):
         if target:

@@ -44,7 +44,7 @@ class DatasetVersion(models.Model):
     """The files that a volume had at one moment. The host node has their original, as a bundle.
 
     publishing -> ready | failed, and each of these -> withdrawn. A withdrawn one goes with its files once nothing
-    mounts it.
+    mounts it. After a restore, a ready one is failed for as long as its original is missing.
     """
 
     class State(models.TextChoices):

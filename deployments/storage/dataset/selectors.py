@@ -58,7 +58,7 @@ def dataset_get(rows: QuerySet[Dataset], identity: Identity, name: str) -> Datas
 
 
 def _unavailable(name: str) -> Refusal:
-    text = f"the dataset {name} does not exist, is withdrawn, or is not published to you"
+    text = f"the dataset {name} does not exist, has failed, is withdrawn, or is not published to you"
     return Refusal(
         "dataset_missing", text, status=404, hint=f"{DMS} volume datasets lists those that you may mount"
     )

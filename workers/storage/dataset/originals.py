@@ -36,17 +36,25 @@ FACTS_MAX_BYTES: Final = 1 << 16
 
 def owners_due() -> set[int]:
     """Return the owners whose datasets need work."""
-    rows = DatasetVersion.objects.filter(state__in=(State.PUBLISHING, State.WITHDRAWN))
-    if not (waiting := list(rows.values_list("dataset__owner", "digest"))):
-        return set()
-    mounted = digests_mounted()
-    return {owner for owner, digest in waiting if digest not in mounted}
+    rows = DatasetVersion.objects.exclude(state=State.READY).select_related("dataset__owner")
+    waiting = [version for version in rows if version.state != State.FAILED]
+    mounted = digests_mounted() if waiting else set()
+    due = [*(version for version in waiting if version.digest not in mounted), *filter(_is_back, rows)]
+    return {version.dataset.owner_id for version in due}
+
+
+def _is_back(version: DatasetVersion) -> bool:
+    """Say whether the operator has copied an original that a restore lacked. Other failed versions have no digest."""
+    lost = version.state == State.FAILED and bool(version.digest)
+    return lost and DatasetStore.originals(version.dataset.owner.did).has(version.digest)
 
 
 def tend(owner_id: int) -> None:
     """Do that work. Only one call runs for an owner, so no chunk is deleted while a version is being made."""
     owner = Identity.objects.get(pk=owner_id)
     store, versions = DatasetStore.originals(owner.did), DatasetVersion.objects.filter(dataset__owner=owner)
+    failed = versions.filter(state=State.FAILED)
+    failed.filter(pk__in=[lost.pk for lost in failed if _is_back(lost)]).update(state=State.READY, note="")
     while (
         version := versions.filter(state=State.PUBLISHING).select_related("dataset", "source__node").first()
     ):

@@ -34,9 +34,9 @@ class DatasetStore(Store):
     """The datasets in one folder."""
 
     @classmethod
-    def originals(cls, owner_did: str) -> DatasetStore:
+    def originals(cls, owner_did: str, home: Path | None = None) -> DatasetStore:
         """Return the store of what an owner has published."""
-        return cls(owner_folder(settings.DMS_HOME.root, owner_did) / DATASETS_VOLUME)
+        return cls(owner_folder(home or settings.DMS_HOME.root, owner_did) / DATASETS_VOLUME)
 
     @classmethod
     def copies(cls, site_did: str) -> DatasetStore:

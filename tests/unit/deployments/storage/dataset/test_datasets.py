@@ -1,0 +1,142 @@
+"""Datasets in placement, updates, moves, schedules and restores, and the copies of a machine."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.conf import settings
+from django.utils import timezone
+
+from deployments.models import Dataset, DatasetCopy, DatasetVersion, Deployment
+from deployments.storage.dataset.services import copies_note, versions_withdraw
+from dmsweb.backup.rows import mark_missing
+from node.models import Onboarding, Volume
+from tests.support.packed import packed
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.lifecycle.schedule.conftest import _travelling, clock
+from workers.storage.dataset.copies import copies_clean
+from workers.storage.dataset.originals import owners_due, tend
+from workers.storage.dataset.store import DatasetStore
+
+__all__ = ["_travelling", "clock", "scene"]
+HOUR = timedelta(hours=1)
+
+
+def publish(scene, content, name="scans"):
+    """Give alice's dataset its next version, and return the digest of that."""
+    dataset, _ = Dataset.objects.get_or_create(owner=scene.alice, name=name)
+    digest = packed(DatasetStore.originals(scene.alice.did), content)
+    dataset.versions.create(
+        number=dataset.versions.count() + 1, state="ready", digest=digest, size_bytes=1 << 30
+    )
+    return digest
+
+
+def withdraw():
+    versions_withdraw(Dataset.objects.get(), DatasetVersion.objects.all(), timezone.now())
+
+
+def reader(kind="service", **mount):
+    allocation = service(files=[{"path": "/data", "dataset": "scans"} | mount]) | {"type": kind}
+    return world.ensemble({"read": allocation}, metadata={"name": "reader"})
+
+
+def running(scene):
+    """Return the machine of the reader, and the version that it mounts."""
+    instance = scene.row.instances.get(status="running")
+    return instance.node, instance.workload.datasets[0].digest
+
+
+@pytest.mark.parametrize("holder", [0, 1])
+def test_placement_prefers_the_machine_with_a_copy(scene, holder):
+    Onboarding.objects.update(cpu_centicores=10)  # the host node has the original, and no room
+    nodes, digest = [world.make_node(), world.make_node()], publish(scene, "first")
+    copies_note([nodes[holder]], digest, timezone.now())
+    scene.run(reader())
+    assert running(scene) == (nodes[holder], digest)
+
+
+def test_unused_copies_make_room_the_oldest_first_and_originals_never(scene):
+    store, contents = DatasetStore.copies(scene.node.identity.did), ("mounted", "old", "new")
+    mounted, old, new = digests = [publish(scene, content) for content in contents]
+    for content in contents:
+        copies_note([scene.node], packed(store, content), timezone.now())
+    scene.run(reader(dataset="scans@1"))
+
+    def left():
+        copies_clean(scene.node)
+        assert set(DatasetCopy.objects.values_list("digest", flat=True)) == set(store.digests())
+        return set(store.digests())
+
+    assert left() == {mounted, old, new}
+    Volume.objects.create(
+        node=scene.node, owner=scene.alice, folder="f", name="large", settled_bytes=50 << 30
+    )
+    assert [left(), left(), left()] == [{mounted, new}, {mounted}, {mounted}]
+    assert set(DatasetStore.originals(scene.alice.did).digests()) == set(digests)
+
+
+def test_a_move_keeps_the_version(scene):
+    first = publish(scene, "first")
+    scene.run(reader())
+    publish(scene, "second")
+    scene.ask("move", ID=scene.key, To=(there := world.make_node()).name)
+    scene.work()
+    assert running(scene) == (there, first)
+
+
+def test_a_withdrawn_dataset_does_not_move(scene):
+    first = publish(scene, "first")
+    scene.run(reader())
+    withdraw()
+    assert "withdrawn" in scene.refusal("move", ID=scene.key, To=world.make_node().name).detail
+    assert running(scene) == (scene.node, first)
+
+
+def test_each_run_of_a_schedule_takes_the_newest_version_until_the_withdrawal(clock):
+    first = publish(clock.scene, "first")
+    clock.set(tree=reader("task"))
+    clock.at(HOUR)
+    second = publish(clock.scene, "second")
+    clock.at(HOUR)
+    withdraw()
+    clock.at(HOUR)
+    runs = Deployment.objects.order_by("created_at")
+    assert [run.allocations.get().workload.datasets[0].digest for run in runs] == [first, second]
+    assert "withdrawn" in str(clock.shown("reader")["Runs"][0])
+
+
+def test_a_colleague_adds_no_dataset_that_only_the_owner_may_mount(scene):
+    publish(scene, "first")
+    private = publish(scene, "salaries", "private")
+    scene.run(reader())
+    scene.ask("share", ID=scene.key, With="bob", Level="manage")
+    for tree in (reader(dataset="private"), reader(digest=private)):
+        refusal = scene.refusal("update", scene.bob, EnsembleID=scene.key, Ensemble=tree)
+        assert "only alice may add the dataset" in refusal.detail
+
+    second = publish(scene, "second")
+    Dataset.objects.filter(name="private").update(for_site=True)
+    for tree, digest in ((reader(), second), (reader(dataset="private"), private)):
+        scene.apply(tree, scene.bob)
+        scene.work()
+        assert running(scene)[1] == digest
+
+
+def test_a_restore_fails_a_version_until_its_original_is_copied(scene):
+    digest, homes = publish(scene, "first"), [settings.DMS_HOME.root]
+    assert mark_missing(homes, logs=True) == []
+    folder = DatasetStore.originals(scene.alice.did).root
+    aside = folder.rename(folder.with_name("aside"))
+    assert [lost["what"] for lost in mark_missing(homes, logs=True)] == [
+        "the dataset scans@1 of alice; publish it again"
+    ]
+    assert "not in the backup" in DatasetVersion.objects.get().note
+    assert (scene.refusal("new", Ensemble=reader()).code, owners_due()) == ("dataset_missing", set())
+
+    aside.rename(folder)
+    tend(*owners_due())
+    scene.run(reader())
+    assert running(scene)[1] == digest
