@@ -51,7 +51,7 @@ def containers(rig, client):
 @pytest.fixture
 def image(rig, docker_client):
     """An image with files to delete, a link to a folder, and a volume."""
-    script = """mkdir -p /lab/tree/deep /lab/folder /lab/emptied /real; ln -s /real /linked
+    script = """mkdir -p /lab/tree/deep /lab/folder /lab/emptied /real; ln -s real /linked
     touch /lab/file /lab/stays /lab/tree/deep/a /lab/folder/a /lab/emptied/a"""
     made, _ = rig.run("sh", "-c", script)
     name = f"dms-test/carried-{uuid.uuid4().hex}"

@@ -16,6 +16,7 @@ from typing import Final
 from docker.errors import APIError
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from deployments.spec.formats.archives import BUFFER_BYTES, END, Broken, Item, gathered, opened, selected
 from node.machine.rules.quantities import show_bytes
 from workers.executors.base import Cause, ExecutorError
@@ -27,8 +28,8 @@ from workers.executors.order import ExecutionRequest
 # Kinds in the engine's list of changes.
 ADDED, DELETED = 1, 2
 DOING: Final = "copying the files of its earlier container"
-# The engine's list has a replacement character for each byte of a name that is not UTF-8.
-UNDECODED: Final = re.compile("[\udc80-\udcff]")
+# The engine's list has replacement characters in a name that is not UTF-8. Engines differ in their number.
+UNDECODED: Final = re.compile("\ufffd+")
 
 
 class Carrier:
@@ -41,6 +42,16 @@ class Carrier:
     def run(self) -> None:
         """Copy everything. After an ExecutorError the target is incomplete, and must not start."""
         self._request.progress(DOING)
+        try:
+            self._copy()
+        except ExecutorError as error:
+            if error.cause is not Cause.START_FAILED:
+                raise
+            detail = f"{error.detail}; they stay in the container {self._source['Name'].lstrip('/')}"
+            hint = f"{DMS} deploy --replace starts without them"
+            raise ExecutorError(error.cause, f"{detail}, and {hint}", transient=error.transient) from error
+
+    def _copy(self) -> None:
         with self._engine.errors(DOING):
             if not self._request.workload.read_only:
                 self._copy_layer()
@@ -65,7 +76,8 @@ class Carrier:
             *map(posixpath.dirname, made)
         }
         mount_points |= {mount["Destination"] for mount in self._source.get("Mounts") or ()}
-        with closing(archive := self._archive(changes.keys() - deleted - mount_points)):
+        # Podman lists a folder as deleted that was made again. The export has what exists.
+        with closing(archive := self._archive(changes.keys() - mount_points)):
             client.put_archive(self._target, "/", archive)
 
     def _changes(self, container: str) -> dict[str, int]:
@@ -89,9 +101,10 @@ class Carrier:
 
     def _archive(self, paths: set[str]) -> Generator[bytes]:
         """Yield an archive of these paths. Only an export leaves the volumes out and keeps all hard links."""
+        paths = {UNDECODED.sub("\ufffd", path) for path in paths}
 
         def is_wanted(item: Item) -> bool:
-            name = UNDECODED.sub("\ufffd", item.name.decode(errors="surrogateescape"))
+            name = UNDECODED.sub("\ufffd", item.name.decode(errors="replace"))
             if wanted := posixpath.normpath(f"/{name}") in paths:
                 self._count(item.size)
             return wanted
@@ -109,10 +122,7 @@ class Carrier:
         """Refuse more than the allocation's disk. An archive has no holes, so a sparse file could fill the machine."""
         self._copied_bytes += size
         if self._copied_bytes > (most := max(self._request.disk_bytes, self._request.disk_limit_bytes)):
-            detail = (
-                f"{DOING}: they have more than its disk of {show_bytes(most)}; "
-                "start it when its earlier GPUs and ports are free"
-            )
+            detail = f"{DOING}: they have more than its disk of {show_bytes(most)}"
             raise ExecutorError(Cause.START_FAILED, detail)
 
     def _watched(self, chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -31,6 +31,8 @@ EXECUTION = f"{LABEL}.execution"
 EPOCH = datetime.fromtimestamp(0, UTC)
 # The two streams of a log may be slightly out of order, so the latest time is among its last few lines.
 LAST_LINES = 20
+# The second state is Podman's.
+UNSTARTED = ("created", "initialized")
 # The variables with the public addresses of allocations.
 TOLD = re.compile(r"DMS_\w+_(HOST|PORT_[0-9]+)=")
 CHANGED = (
@@ -142,20 +144,19 @@ class Resumptions:
         """
         name, listed = f"/{container_name(self._node_did, request.execution_id)}", self._kept(request)
         own = next((kept for kept in listed if name in kept["Names"]), None)
-        ran = [kept for kept in listed if kept["State"] != "created"]
+        ran = [kept for kept in listed if kept["State"] not in UNSTARTED or self.of(kept["Names"][0])]
         last = max(ran, key=lambda kept: int(kept["Labels"][f"{LABEL}.attempt"]), default=None)
-        if (
-            last is None or own in ran or not request.resumes
-        ):  # with `own`, a worker before this one came further
+        # With a container of its own, a worker before this one came further.
+        if last is None or own in ran or not request.resumes:
             self._remove_all(listed, but=own)
             return Inherited()
         same = {label for label in (KEPT, KEPT_FILES) if last["Labels"].get(label) == labels[label]}
-        if not same or last["State"] not in ("exited", "running"):
+        if not same or last["State"] in ("dead", "removing"):
             self._remove_all(listed, but=None)
             return Inherited(lost=True)
         self._remove_all(listed, but=last)
         client = self._engine.client()
-        if last["State"] == "running":
+        if last["State"] in ("running", "paused", "stopping"):
             client.stop(last["Id"], timeout=0)  # its attempt was given up while the node was lost
         container = client.inspect_container(last["Id"])
         if KEPT not in same:
