@@ -17,7 +17,7 @@ from pathlib import Path
 import psutil
 
 from bench.result import Result
-from bench.site import BenchSite
+from bench.site import ROOT, BenchSite
 
 BAR, MORE_S = 0.5, 0.2
 MIB = 1 << 20
@@ -118,9 +118,20 @@ def _peak_mib() -> float:
     return max(int(text.partition("VmHWM:")[2].split()[0]) for text in lines) / 1024
 
 
+def sync_alone() -> list[Result]:
+    """Measure only `volume sync`, which needs no container."""
+    with (
+        tempfile.TemporaryDirectory(prefix="dms-bench-work-") as name,
+        BenchSite(Path(name, "home")) as site,
+        _sshd(Path(name)) as lines,
+    ):
+        site.onboard()
+        Path(name, "config").write_text(lines)
+        return _sync(Path(name), partial(_timed, home=site.home), ROOT / "dms")
+
+
 def run() -> list[Result]:
     """Copy 1 GiB as one file and as many, and note the memory of the web process before and after."""
-    dms = Path(__file__).resolve().parent.parent / "dms"
     with tempfile.TemporaryDirectory(prefix="dms-bench-work-") as name, BenchSite(Path(name, "home")) as site:
         folder, timed = Path(name), partial(_timed, home=site.home)
         site.onboard()
@@ -147,5 +158,5 @@ def run() -> list[Result]:
             config.write(lines)
             timed("ssh", "-F", folder / "config", OURS, "true")
             before = _peak_mib()
-            results = [*_ssh(folder, timed), *_sync(folder, timed, dms)]
+            results = [*_ssh(folder, timed), *_sync(folder, timed, ROOT / "dms")]
         return [*results, Result("memory of the web process", _peak_mib(), before, "MiB")]

@@ -139,7 +139,7 @@ def _pass(
     owner: tuple[int, int] | None,
 ) -> Sync:
     from dmsweb.cli.files.work import Work
-    from workers.storage.transfer.ends import End
+    from workers.storage.transfer.end import End
     from workers.storage.transfer.sync import LocalEnd, Sync
 
     asked = {**chosen, "Files": "upload" if sides.uploads else "download", "Path": sides.path}

@@ -24,7 +24,7 @@ from node.workers.stopping import leave_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.packing import Packing
-from workers.storage.transfer.ends import plain
+from workers.storage.transfer.end import plain
 from workers.streams.remote_terminal import ConnectionLost
 from workers.streams.terminals import AllocationTerminals
 

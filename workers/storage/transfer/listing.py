@@ -145,7 +145,7 @@ def walk(
     for name in sorted(map(os.fsencode, os.listdir(folder))):  # noqa: PTH208 - a Path has no open folder
         alive()
         path = above + name.decode("latin-1")
-        with unless_gone():
+        try:
             status = os.stat(name, dir_fd=folder, follow_symlinks=False)  # noqa: PTH116
             yield path, folder, name, status
             if stat.S_ISDIR(status.st_mode):
@@ -155,35 +155,41 @@ def walk(
                     yield from walk(below, alive, f"{path}/")
                 finally:
                     os.close(below)
+        except OSError as error:  # `unless_gone` is too slow for each file
+            if error.errno not in GONE:
+                raise
 
 
 def entries(root: int, alive: Callable[[], None], settled_ns: int = 0) -> Iterator[Entry]:
     """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`."""
     first: dict[int, str] = {}
-    yield _entry("", os.fstat(root))
+    yield Entry(*_basics("", os.fstat(root)))
     for path, folder, name, status in walk(root, alive):
-        entry = _entry(path, status)
-        with unless_gone():
-            if entry.kind == "link":
-                entry = entry._replace(to=os.readlink(name, dir_fd=folder).decode("latin-1"))
-            elif (
-                entry.kind == "file" and status.st_nlink > 1 and first.setdefault(status.st_ino, path) != path
-            ):
-                entry = entry._replace(kind="hard", to=first[status.st_ino])
-            elif entry.kind == "file":
+        is_file = stat.S_ISREG(status.st_mode)
+        try:
+            if stat.S_ISLNK(status.st_mode):
+                yield Entry(*_basics(path, status), to=os.readlink(name, dir_fd=folder).decode("latin-1"))
+            elif is_file and status.st_nlink > 1 and first.setdefault(status.st_ino, path) != path:
+                yield Entry(*_basics(path, status), to=first[status.st_ino])._replace(kind="hard")
+            elif is_file:
                 sparse = status.st_size > max(PIECE_BYTES, status.st_blocks * 512)
-                entry = entry._replace(
+                yield Entry(
+                    *_basics(path, status),
                     size=status.st_size,
                     stamp=stamp_of(status),
                     settled=status.st_ctime_ns < settled_ns,
                     spans=_spans(folder, name) if sparse else None,
                 )
-            yield entry
+            else:
+                yield Entry(*_basics(path, status))
+        except OSError as error:
+            if error.errno not in GONE:
+                raise
 
 
-def _entry(path: str, status: os.stat_result) -> Entry:
+def _basics(path: str, status: os.stat_result) -> tuple[str, str, int, int, int, int]:
     kind = KINDS.get(stat.S_IFMT(status.st_mode), "other")
-    return Entry(path, kind, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, status.st_mtime_ns)
+    return path, kind, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, status.st_mtime_ns
 
 
 def _spans(folder: int, name: bytes) -> list[tuple[int, int]]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from workers.storage.transfer.content import sums_bytes
-from workers.storage.transfer.ends import End
+from workers.storage.transfer.end import End
 from workers.storage.transfer.known import Known, SameTimes
 from workers.storage.transfer.listing import (
     KINDS,
@@ -103,17 +103,20 @@ class Pass:
         return self.tally
 
     def _pairs(self) -> Iterator[Pair]:
-        return _paired(self._wanted(), _listed(self._target))
+        return _paired(self._wanted(), _listed(self._target, self._pages(self._target)))
+
+    def _pages(self, end: End) -> Iterator[list[Entry]]:
+        return iter(lambda: end.ask(list[Entry], "page")[0], [])
 
     def _wanted(self) -> Iterator[Entry]:
-        for entry in map(self.turned, _listed(self._source)):
+        for entry in map(self.turned, _listed(self._source, self._pages(self._source))):
             if entry.kind == "other":
                 self.tally.left_out[LEFT_OUT["other"]] += 1
                 continue
             if (mode := mode_kept(entry.kind, entry.mode)) != entry.mode:
                 self.tally.left_out[LEFT_OUT["mode"]] += 1
             self.tally.total_bytes += min(entry.size, sum(map(len, ranges_of(entry))) * PIECE_BYTES)
-            yield entry._replace(mode=mode)
+            yield entry if mode == entry.mode else entry._replace(mode=mode)
 
     def _compare(self, here: Entry, there: Entry | None) -> None:
         if there is None:
@@ -162,13 +165,16 @@ class Pass:
                 steps.append(("finish", *step[1][:8]))
             else:
                 steps.append(step)
+        self._change(steps, data, finished)
+        self.tally.sent_bytes += len(data)
+        self._advanced(len(data))
+
+    def _change(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[Entry]) -> None:
         stamps, _ = self._target.ask(list[str], "change", steps, self._owners, body=data)
         if len(stamps) != len(finished):
             raise self._target.malformed("is not complete")
         pairs = zip(finished, stamps, strict=True)
         self._known.add([pair for pair in pairs if pair[0].settled and pair[0].path not in self._changed])
-        self.tally.sent_bytes += len(data)
-        self._advanced(len(data))
 
     def _read(self, pieces: list[Piece]) -> tuple[Iterator[Read | None], bytes]:
         if not pieces:
@@ -198,11 +204,11 @@ def compared(source: End, target: End) -> tuple[bool, bool]:
     return steady, here == there
 
 
-def _listed(end: End) -> Iterator[Entry]:
+def _listed(end: End, pages: Iterator[list[Entry]]) -> Iterator[Entry]:
     """Yield the entries of an end, which must be in order and in their folders."""
     before: list[bytes] | None = None
     folders = 0
-    while page := end.ask(list[Entry], "page")[0]:
+    for page in pages:
         for entry in page:
             steps = steps_of(entry.path)
             if before is None:
@@ -234,8 +240,9 @@ def _paired(source: Iterator[Entry], target: Iterator[Entry]) -> Iterator[Pair]:
     """Yield the entries of both ends by path."""
     here, there = next(source, None), next(target, None)
     while here or there:
-        first = min(entry.path.split("/") for entry in (here, there) if entry)
-        left, right = (entry if entry and entry.path.split("/") == first else None for entry in (here, there))
+        left, right = here, there
+        if here and there and here.path != there.path:
+            left, right = (here, None) if here.path.split("/") < there.path.split("/") else (None, there)
         yield left, right
         here = next(source, None) if left else here
         there = next(target, None) if right else there

@@ -146,7 +146,8 @@ class Volume:
 
 
 def _state(entry: Entry) -> bytes:
-    return ascii(entry._replace(settled=False, spans=None)[:]).encode()
+    """Return all of an entry but `settled` and `spans`."""
+    return ascii(entry[:-2]).encode()
 
 
 def _sync(folder: int) -> int:

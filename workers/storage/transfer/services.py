@@ -25,7 +25,8 @@ from workers.remote.volumes import kept_there, opened_there
 from workers.storage.backup.volumes.owners import as_noted
 from workers.storage.backup.volumes.restoring import fetched_for, file_restore
 from workers.storage.browse.tree import Fault
-from workers.storage.transfer.ends import LOOK_S, End, Ends
+from workers.storage.transfer.end import End
+from workers.storage.transfer.ends import LOOK_S, Ends
 from workers.storage.transfer.known import Known
 from workers.storage.transfer.passes import Pass, Tally, compared
 from workers.streams.terminals import AllocationTerminals

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from deployments.spec.formats.entries import leaves
 from workers.storage.browse.tree import Fault
-from workers.storage.transfer.ends import End, Hello
+from workers.storage.transfer.end import End, Hello
 from workers.storage.transfer.known import SameTimes
 from workers.storage.transfer.listing import Entry, named
-from workers.storage.transfer.passes import Pair, Pass
+from workers.storage.transfer.passes import Pair, Pass, Tally
 from workers.storage.transfer.program import Receiver, Sender, methods_of
 from workers.storage.transfer.writer import Room
 
@@ -23,7 +23,7 @@ class LocalEnd(End):
     """The end on this computer, which works in this process."""
 
     def __init__(self, folder: int, *, sends: bool) -> None:
-        self.name, self._answers = "this computer", deque()
+        self.name, self._answers, self._unanswered = "this computer", deque(), deque()
         room = Room(NO_LIMIT, "", 0, lambda: 0)
         self._methods = methods_of(Sender(folder, _nothing) if sends else Receiver(folder, _nothing, room))
         self.hello = Hello(root=False, boot="", seed="")
@@ -43,6 +43,8 @@ class Sync(Pass):
 
     Numbers of users mean nothing between two computers. So what exists keeps its owner, and what is new gets that of
     the target's folder; `owner` replaces both.
+
+    The volume's end lists its next page, and writes a batch, while this computer goes on with its own work.
     """
 
     def __init__(
@@ -57,6 +59,24 @@ class Sync(Pass):
         super().__init__(source, target, SameTimes(), advanced)
         self._delete, self._owner, self._owners = delete, owner, target.hello.root
         self.deleted = 0
+        self._await_batch: Callable[[], object] = _nothing
+
+    def run(self, *, last: bool, flush: bool = True) -> Tally:
+        """Copy what differs, and wait until the target has written the last batch."""
+        super().run(last=last, flush=flush)
+        self._await_batch()
+        return self.tally
+
+    def _change(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[Entry]) -> None:
+        await_earlier = self._await_batch
+        self._await_batch = self._target.ask_ahead(list[str], "change", steps, self._owners, body=data)
+        await_earlier()
+
+    def _pages(self, end: End) -> Iterator[list[Entry]]:
+        coming = end.ask_ahead(list[Entry], "page")
+        while page := coming()[0]:
+            coming = end.ask_ahead(list[Entry], "page")
+            yield page
 
     def _pairs(self) -> Iterator[Pair]:
         top = None

@@ -20,12 +20,13 @@ import pytest
 from tests.support.trees import MIB, described, filled
 from workers.storage.browse.here import Files, program_text
 from workers.storage.browse.tree import Fault
-from workers.storage.transfer.ends import End
+from workers.storage.transfer.end import End
 from workers.storage.transfer.frames import BYTES_MAX, LENGTHS, frame
 from workers.storage.transfer.here import MODULES
 from workers.storage.transfer.known import Known
 from workers.storage.transfer.listing import BLOCK_BYTES, Entry
 from workers.storage.transfer.passes import Pass, Tally, compared
+from workers.storage.transfer.sync import LocalEnd, Sync
 
 WAIT = "TICK_NS: Final = 2 * NS"
 
@@ -241,6 +242,30 @@ def test_a_copy_stops_at_its_room_also_over_several_connections(pair: Pair) -> N
     pair.told["room"][0] = 75 * MIB
     with pytest.raises(Fault, match="does not fit"):
         pair.run()
+
+
+def synced(pair: Pair, advanced: Callable[[End], None] = lambda target: None) -> None:
+    with pair.end("receive") as target, ExitStack() as stack:
+        stack.callback(os.close, folder := os.open(pair.source, os.O_RDONLY))
+        source = LocalEnd(folder, sends=True)
+        Sync(source, target, lambda sent: advanced(target), delete=True, owner=None).run(
+            last=True, flush=False
+        )
+
+
+def test_a_sync_goes_on_before_the_target_has_answered(pair: Pair) -> None:
+    (pair.source / "large").write_bytes(data := b"1" * 20 * MIB)
+    owed: list[int] = []
+    synced(pair, lambda target: owed.append(target._owed))
+    assert (owed, (pair.target / "large").read_bytes() == data) == ([1, 1, 1], True)
+
+
+@pytest.mark.parametrize("size", [3 * MIB, 20 * MIB])
+def test_a_sync_tells_the_fault_of_any_batch(pair: Pair, size: int) -> None:
+    pair.told["room"] = [2 * MIB, "the quota"]
+    (pair.source / "large").write_bytes(b"1" * size)
+    with pytest.raises(Fault, match="does not fit: the quota"):
+        synced(pair)
 
 
 def test_only_one_program_writes_to_a_copy(pair: Pair) -> None:

@@ -35,7 +35,8 @@ from workers.storage.backup.volumes.mirror import room_here
 from workers.storage.backup.volumes.running import Running
 from workers.storage.browse.tree import Fault
 from workers.storage.files.removal import remove_folder
-from workers.storage.transfer.ends import Ends, plain
+from workers.storage.transfer.end import plain
+from workers.storage.transfer.ends import Ends
 from workers.storage.transfer.here import program_on
 from workers.storage.transfer.known import Known
 from workers.storage.transfer.passes import Pass

@@ -1,0 +1,11 @@
+"""The two figures of `volume sync` from the bench `work`."""
+
+from __future__ import annotations
+
+from bench.result import Result
+from bench.work import sync_alone
+
+
+def run() -> list[Result]:
+    """Sync 1 GiB in 16,000 files beside rsync, and again with 1 % changed."""
+    return sync_alone()
