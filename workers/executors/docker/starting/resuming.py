@@ -51,7 +51,7 @@ class Resumed:
 
 @dataclass(frozen=True, slots=True)
 class Inherited:
-    """What an attempt gets from the one before.
+    """The remains of the attempt before.
 
     `resumed` is a container that has the attempt's name now. `source` is one whose files a new container needs.
     `lost`: the files are gone.
