@@ -79,7 +79,7 @@ class FillResponse(Message):
     )
     allowances: list[str] = Field(alias="Allowances", description="Those that a compose template needs.")
     differences: list[str] = Field(
-        alias="Differences", description="What works otherwise than its compose file says."
+        alias="Differences", description="The members of its compose file that differ here."
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import posixpath
 import re
 from collections.abc import Callable, Iterable
@@ -118,18 +119,20 @@ def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reade
             ignored.append(stem)
         else:
             (folder / f"{stem}.yaml").write_text(text, encoding="utf-8")
-            logo = _logo_write(folder, stem, head, posixpath.dirname(path), read)
+            logo = _logo_write(folder, head, posixpath.dirname(path), read)
             cards[stem] = Card.of(compose_template(stem, text, source.name, commit), logo)
     if ignored:
         wrong.append(f"{', '.join(ignored)}: withdrawn by the catalogue")
     (folder / INDEX).write_bytes(_INDEX.dump_json(Index(commit, tuple(cards.values()), tuple(wrong))))
 
 
-def _logo_write(folder: Path, stem: str, head: Head, beside: str, read: Reader) -> str:
+def _logo_write(folder: Path, head: Head, beside: str, read: Reader) -> str:
     """Store the logo of a template, and return the name of its file; empty if the repository does not have it."""
     ending = posixpath.splitext(head.logo)[1].lower()
     for base in (beside, "public") if ending in LOGO_TYPES else ():
         if picture := read(posixpath.normpath(posixpath.join(base, head.logo.lstrip("/")))):
-            (folder / f"{stem}{ending}").write_bytes(picture)
-            return f"{stem}{ending}"
+            # Many templates share a logo, and browsers keep one by its name.
+            file = folder / f"{hashlib.sha256(picture).hexdigest()[:32]}{ending}"
+            file.write_bytes(picture)
+            return file.name
     return ""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.models import Identity
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.spec.formats.entries import FILE
 from deployments.spec.formats.repository import Repository
@@ -55,6 +56,7 @@ def source_add(own: Path, address: str, by: Identity | None = None) -> Source:
         raise Refusal("invalid_address", f"{name[:80]!r} is no name for a folder", hint=Repository.HINT)
     if (own / name).exists() and not (own / name / SOURCE).exists():
         raise Refusal("name_taken", f"the site has a folder {name} with templates of its own", status=409)
+    _refuse_namesake(own, name, repository)
     in_catalogue = repository.folder == CATALOGUE
     repository = replace(repository, folder="") if in_catalogue else repository
     # A form's ensemble may name secrets and replace our templates, so a catalogue cannot get one by a new commit.
@@ -77,6 +79,16 @@ def source_add(own: Path, address: str, by: Identity | None = None) -> Source:
             (own / name).rename(Path(made) / "before")
         folder.rename(own / name)
     return source
+
+
+def _refuse_namesake(own: Path, name: str, repository: Repository) -> None:
+    """Refuse another repository under the name of a catalogue: its templates would get the same generated secrets."""
+    if not index_of(own / name).cards:
+        return
+    known = Repository.parse(next(source.address for source in sources(own) if source.name == name)).url
+    if known.removesuffix(".git").rstrip("/") != repository.url.removesuffix(".git").rstrip("/"):
+        hint = f"to trust the new one with the passwords of its apps: {DMS} site template remove {name}"
+        raise Refusal("name_taken", f"the site has the catalogue {name} from {known}", status=409, hint=hint)
 
 
 def source_remove(own: Path, name: str) -> Source:

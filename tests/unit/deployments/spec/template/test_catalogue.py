@@ -11,6 +11,7 @@ import pytest
 from django.conf import settings
 from django.test import Client
 
+from capabilities.rules.refusal import Refusal
 from deployments.models import Access, Deployment, Secret, WebAddress
 from deployments.outside import OUTSIDE
 from deployments.spec.template.compose.survey import survey_of
@@ -76,6 +77,13 @@ def test_no_commit_of_a_catalogue_replaces_a_template_of_ours(add, place: str) -
     assert source.wrong == ("old: withdrawn by the catalogue",)
     assert template_named(settings.DMS_HOME.path(OWN), "minio").title == "MinIO"
     assert template_named(settings.DMS_HOME.path(OWN), "apps/../compose/notes") is None
+
+
+def test_another_repository_cannot_take_the_name_of_a_catalogue(add, tmp_path: Path) -> None:
+    address = add({"README": "Apps"}).address
+    commit(tmp_path / "fork" / "apps", FILES)
+    with pytest.raises(Refusal, match="has the catalogue apps from"):
+        source_add(settings.DMS_HOME.path(OWN), address.replace("/apps/", "/fork/apps/"))
 
 
 def test_a_plan_makes_no_secret_and_takes_no_address() -> None:
@@ -163,7 +171,8 @@ def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
     ada = person()
     for page in (ada.get(GALLERY, {"q": "DIARY keeps"}).text, ada.get(NEW, {"template": "apps/notes"}).text):
         assert "&lt;b&gt;notes" in page and "<b>notes" not in page and "javascript:" not in page
-    assert "default-src 'none'; sandbox" in ada.get(f"{GALLERY}apps/notes.svg")["Content-Security-Policy"]
+    [(card, _)] = ada.get(GALLERY, {"q": "diary"}).context["page"]
+    assert "default-src 'none'; sandbox" in ada.get(f"{GALLERY}apps/{card.logo}")["Content-Security-Policy"]
     for path in ("apps/minio.svg", "apps/notes.yaml", "../notes.svg", "apps/%00.svg"):
         assert ada.get(GALLERY + path).status_code in (400, 404)
 
