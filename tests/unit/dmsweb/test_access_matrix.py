@@ -183,6 +183,7 @@ def path_of(scene: Scene, route: str) -> str:
     route = route.replace("<owner:owner>/<str:name>", f"alice/{scene.deployment.name}")
     route = route.replace("<str:secret>", scene.invitation)
     route = route.replace("<array:array>", scene.array)
+    route = route.replace("<str:catalogue>/<str:name>", "apps/logo.svg")
     path = re.sub(
         r"\(\?P<(\w+)>(?:[^()]|\((?:[^()]|\([^)]*\))*\))*\)|<(?:\w+:)?(\w+)>",
         lambda m: _value(m, known.get(kind)),
