@@ -57,7 +57,7 @@ services:
     image: redis:7
 
   object_store:
-    image: minio/minio:latest
+    image: pgsty/silo:RELEASE.2026-09-03T13-18-01Z
     command: server /data
     volumes: ["objects:/data"]
 

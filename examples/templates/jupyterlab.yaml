@@ -19,6 +19,8 @@ allocations:
       keep_container: true
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /home/jovyan/work}
+    # A slow answer must not end a computation.
+    healthcheck: {type: http, endpoint: /api, port: 8888, timeout: 30s, start_period: 5m, on_unhealthy: keep}
 nodes:
   here:
     allocations: [main]

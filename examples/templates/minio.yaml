@@ -17,6 +17,7 @@ allocations:
       expose: [9001]
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /data}
+    healthcheck: {type: http, endpoint: /minio/health/cluster, port: 9000, timeout: 30s, start_period: 5m}
     backup: {pause: true}
 nodes:
   here:

@@ -14,6 +14,7 @@ allocations:
       image: {{ image }}
     volume:
       - {type: local, src: ollama, mount_destination: /root/.ollama}
+    healthcheck: {type: http, endpoint: /api/version, port: 11434, timeout: 30s, start_period: 5m}
   chat:
     type: service
     executor: docker
@@ -23,11 +24,16 @@ allocations:
     execution:
       type: docker
       image: {{ page }}
-      # The site's login protects it.
-      environment: ["OLLAMA_BASE_URL=http://ollama:11434", WEBUI_AUTH=False]
+      environment:
+        - OLLAMA_BASE_URL=http://ollama:11434
+        # The site's login protects it.
+        - WEBUI_AUTH=False
+        # With a new key at each start, open tabs would lose their session.
+        - WEBUI_SECRET_KEY_FILE=/app/backend/data/.webui_secret_key
       expose: [8080]
     volume:
       - {type: local, src: chat, mount_destination: /app/backend/data}
+    healthcheck: {type: http, endpoint: /health, port: 8080, timeout: 30s, start_period: 10m}
     backup: {pause: true}
 nodes:
   here:

@@ -15,7 +15,8 @@ allocations:
       environment: ["POSTGRES_PASSWORD=${secret:{{ password }}}", PGDATA=/data/rows]
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /data}
-    healthcheck: {type: command, exec: [pg_isready, -U, postgres], interval: 10s, start_period: 5m, on_unhealthy: keep}
+    # The server that sets a new database up answers too, but not over TCP.
+    healthcheck: {type: command, exec: [pg_isready, -h, 127.0.0.1, -U, postgres], interval: 10s, start_period: 5m, on_unhealthy: keep}
     backup: {command: [psql, -U, postgres, -c, CHECKPOINT], pause: true}
 nodes:
   here:

@@ -15,6 +15,8 @@ allocations:
       # Add your folder below. Its files are in the folder /work.
       cmd: [sh, -c, "rm -rf /usr/share/nginx/html && ln -s /work /usr/share/nginx/html && exec nginx -g 'daemon off;'"]
       expose: [80]
+    # A folder need not have a first page.
+    healthcheck: {type: tcp, port: 80, start_period: 1m}
 nodes:
   here:
     allocations: [main]

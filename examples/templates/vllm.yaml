@@ -12,12 +12,14 @@ allocations:
     execution:
       type: docker
       image: {{ image }}
-      cmd: [--model, {{ model }}]
+      cmd: [{{ model }}]
       environment: {{ variables }}
       shm_size: 2g
       expose: [8000]
     volume:
       - {type: local, src: models, mount_destination: /root/.cache/huggingface}
+    # The first start downloads the model. With `keep`, that may outlast the deadline of the deployment.
+    healthcheck: {type: http, endpoint: /health, port: 8000, timeout: 30s, start_period: 2h, on_unhealthy: keep}
 nodes:
   here:
     allocations: [main]

@@ -19,6 +19,10 @@ allocations:
       keep_container: true
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /home/coder/project}
+      # Settings and extensions.
+      - {type: local, src: "{{ volume }}-settings", mount_destination: /home/coder/.local}
+    # A slow answer must not end what runs in its terminals.
+    healthcheck: {type: http, endpoint: /healthz, port: 8080, timeout: 30s, start_period: 5m, on_unhealthy: keep}
 nodes:
   here:
     allocations: [main]

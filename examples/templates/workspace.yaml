@@ -18,6 +18,7 @@ allocations:
       keep_container: true
     volume:
       - {type: local, src: {{ volume }}, mount_destination: {{ home_folder }}}
+    healthcheck: {type: command, exec: [sh, -c, 'test -w "$0"', {{ home_folder }}], start_period: 1m, on_unhealthy: keep}
 nodes:
   here:
     allocations: [main]

@@ -20,7 +20,7 @@ from workers.images.base_files import libraries, machine_layer
 
 pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
 # The image that the template names.
-TAG = "quay.io/jupyter/scipy-notebook:latest"
+TAG = "quay.io/jupyter/scipy-notebook:2026-07-28"
 DOCKERFILE = """FROM {base}
 COPY packages /opt/packages
 COPY start-notebook.py /usr/local/bin/

@@ -22,7 +22,8 @@ from workers.images.base_files import machine_layer
 
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms-test/notebook-of-a-day"
-START = b"#!/bin/sh\necho '<h1>A notebook</h1>' > /tmp/index.html\nexec python3 -m http.server -d /tmp 8888\n"
+# The template's health check asks for /api.
+START = b"#!/bin/sh\ncd /tmp\necho '<h1>A notebook</h1>' | tee api >index.html\nexec python3 -m http.server 8888\n"
 
 
 @pytest.fixture

@@ -1,0 +1,36 @@
+version: "V1"
+allocations:
+  main:
+    type: service
+    executor: docker
+    failure_recovery: one_for_one
+    resources:
+      cpu: {cores: {{ cores }}}
+      ram: {size: {{ ram }}}
+      disk: {size: {{ disk }}}
+    execution:
+      type: docker
+      image: {{ image }}
+      # A newer release refuses an older database until that is upgraded.
+      # Its background jobs are off unless a variable asks for them, because each kind takes a process.
+      # The site's login protects it, and the site checks the host and the origin of each request.
+      cmd:
+        - sh
+        - -c
+        - >-
+          export MLFLOW_SERVER_ENABLE_JOB_EXECUTION=$(printenv MLFLOW_SERVER_ENABLE_JOB_EXECUTION || echo false);
+          if [ -s /data/mlflow.db ]; then mlflow db upgrade sqlite:////data/mlflow.db || exit; fi;
+          exec mlflow server --host 0.0.0.0 --workers 1 --allowed-hosts '*' --cors-allowed-origins '*'
+          --backend-store-uri sqlite:////data/mlflow.db --artifacts-destination /data/artifacts
+      environment: {{ variables }}
+      expose: [5000]
+    volume:
+      - {type: local, src: {{ volume }}, mount_destination: /data}
+    healthcheck: {type: http, endpoint: /health, port: 5000, timeout: 30s, start_period: 10m}
+    backup: {pause: true}
+nodes:
+  here:
+    allocations: [main]
+    peer: {{ node }}
+metadata:
+  name: {{ name }}
