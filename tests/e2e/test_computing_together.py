@@ -6,28 +6,21 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from deployments.spec.template.library import templates
 from deployments.spec.template.rules import fill
-from tests.e2e.test_template_programs import TORCH, script
 from tests.integration.test_across import peer_of, status, where
-from tests.support.programs import PATIENCE_S, from_pypi, image, install
+from tests.support.apps.science import PYTORCH
+from tests.support.programs import PATIENCE_S, image, install, script
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, made
 
 pytestmark = pytest.mark.timeout(2400)
 
-TAG = "dms-test/torchrun:1"
-IMAGE = """COPY packages /opt/packages
-COPY torchrun /usr/local/bin/
-COPY total.py /workspace/
-ENV PYTHONPATH=/opt/packages
-WORKDIR /workspace
-"""
-TORCHRUN = '#!/bin/sh\nexec python3 -m torch.distributed.run "$@"\n'
 # Each rank has other numbers, and they fill thousands of packets.
 TOTAL = """import torch
 import torch.distributed as group
@@ -128,14 +121,11 @@ def test_mpi_gathers_from_both_sites(bed: Bed, tmp_path: Path) -> None:
 
 
 def test_an_all_reduce_of_torchrun_gives_the_right_sum(bed: Bed, tmp_path: Path) -> None:
-    one, folder, file = bed.sites[0], tmp_path / "image", tmp_path / "training.yaml"
-    from_pypi(folder / "packages", TORCH, "numpy")
-    script(folder / "torchrun", TORCHRUN)
-    (folder / "total.py").write_text(TOTAL)
-    on_both(bed, TAG, folder, IMAGE)
+    one, file = bed.sites[0], tmp_path / "training.yaml"
+    (tag,) = {replace(PYTORCH, files={"/workspace/total.py": TOTAL}).build(site.docker) for site in bed.sites}
     template = templates(tmp_path / "templates")["torchrun"]
     values = template.defaults | {
-        "image": TAG,
+        "image": tag,
         "command": "total.py",
         "cores": "0.9",
         "ram": "1",

@@ -1,10 +1,9 @@
-"""Images with a program from PyPI or npm on this machine's own Python and tools, made without a registry of images."""
+"""Images with a program on this machine's own Python and tools, made without a registry of images."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,12 +23,6 @@ def install(folder: Path, *command: str) -> None:
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=PATIENCE_S)
     if done.returncode:
         pytest.skip(f"{' '.join(command[:3])} cannot get the program: {done.stderr[-600:]}")
-
-
-def from_pypi(folder: Path, *packages: str) -> None:
-    """Install Python packages into a folder."""
-    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target")
-    install(folder, *pip, str(folder), *packages)
 
 
 def script(path: Path, text: str) -> None:

@@ -7,6 +7,7 @@ import hashlib
 import os
 import shutil
 import sys
+import tempfile
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +15,7 @@ from typing import ClassVar
 
 from huggingface_hub import hf_hub_download
 
-from tests.support.programs import from_pypi, install
+from tests.support.programs import install
 from tests.support.require import require
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "dms-test-programs")
@@ -29,6 +30,8 @@ MODEL_FILES = (
     "tokenizer_config.json",
     "vocab.json",
 )
+# The settings of pip, which uv does not read, may offer a build of this release without CUDA at a tenth of the size.
+TORCH = "torch==2.13.0"
 GGUF_FILE = "/models/smollm2-Q8_0.gguf"
 
 
@@ -89,10 +92,16 @@ class PyPI(Installed):
     python: str = sys.implementation.cache_tag
 
     def fill(self, folder: Path) -> None:
-        from_pypi(folder, *self.packages)
+        with tempfile.TemporaryDirectory() as wheels:
+            if TORCH in self.packages:
+                install(Path(wheels), sys.executable, "-m", "pip", "download", "--no-deps", TORCH)
+            packages = [*(name for name in self.packages if name != TORCH), *map(str, Path(wheels).iterdir())]
+            install(folder, sys.executable, "-m", "uv", "pip", "install", "--target", ".", *packages)
         _delete(folder, self.without)
         for command in filter(Path.is_file, folder.glob("bin/*")):
-            command.write_bytes(command.read_bytes().replace(os.fsencode(sys.executable), b"/bin/python3", 1))
+            first_line, _, rest = command.read_bytes().partition(b"\n")
+            if first_line.startswith(b"#!") and b"python" in first_line:
+                command.write_bytes(b"#!/bin/python3\n" + rest)
 
 
 @dataclass(frozen=True)

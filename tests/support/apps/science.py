@@ -1,0 +1,25 @@
+"""The programs that train, compute and track experiments."""
+
+from __future__ import annotations
+
+from tests.support.apps.image import Image
+from tests.support.apps.installed import TORCH, Conda, PyPI
+
+UNUSED_OF_TORCH = ("torch/include", "torch/test")
+PYTORCH = Image(
+    official="pytorch/pytorch:2.13.0-cuda13.0-cudnn9-runtime",
+    contents=(PyPI((TORCH, "numpy"), UNUSED_OF_TORCH),),
+    layout='WORKDIR /workspace\nCMD ["bash"]\n',
+)
+
+MLFLOW = Image(
+    official="ghcr.io/mlflow/mlflow:v3.18.0",
+    contents=(PyPI(("mlflow==3.18.0",), ("*/tests", "*/*/tests")),),
+    layout='ENV MLFLOW_DISABLE_TELEMETRY=true MLFLOW_MODEL_CATALOG_URI=""\nCMD ["python3"]\n',
+)
+
+DASK = Image(
+    official="ghcr.io/dask/dask:2026.7.1",
+    contents=(PyPI(("dask[distributed,diagnostics]==2026.7.1",), ("*/tests",)), Conda(("tini",))),
+    layout='ENTRYPOINT ["tini", "-g", "--"]\n',
+)

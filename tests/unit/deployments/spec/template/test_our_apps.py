@@ -1,0 +1,33 @@
+"""What holds for each of our templates, and which of them the tests with real programs cover."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.spec.ensemble.parse import parse
+from deployments.spec.template.library import FIRST, templates
+from deployments.spec.template.rules import fill
+from tests.support.apps.science import PYTORCH
+from tests.support.apps.uses import USES
+
+OURS = templates(Path("/nowhere"))
+SERVICES = {use.template: use.images for use in USES}
+IMAGES = SERVICES | {"pytorch": {"image": PYTORCH}, "torchrun": {"image": PYTORCH}}
+
+
+@pytest.mark.parametrize("name", sorted(OURS.keys() - {FIRST}))
+def test_a_template_names_the_images_whose_layout_is_tested(name: str) -> None:
+    for field, image in IMAGES[name].items():
+        assert OURS[name].defaults[field] == image.official
+
+
+@pytest.mark.parametrize("name", SERVICES)
+def test_a_service_has_a_health_check_whose_start_period_no_deadline_cuts_short(name: str) -> None:
+    for allocation in parse(fill(OURS[name], OURS[name].defaults)).required().allocations.values():
+        check = allocation.healthcheck
+        start_period_s = check.start_period_ns / 1e9
+        assert start_period_s >= 60
+        assert start_period_s <= NUMBERS.deployment_deadline_s or check.on_unhealthy == "keep"
