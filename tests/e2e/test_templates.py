@@ -25,6 +25,8 @@ pytestmark = [pytest.mark.xdist_group("templates"), pytest.mark.timeout(3600)]
 
 OURS = templates(Path("/nowhere"))
 SIZE = {"cores": "1", "ram": "1", "disk": "1", "gpus": "0"}
+# By itself, `start` waits two minutes, which is less than the start period of most programs.
+AS_LONG_AS_APPLY = ("--timeout", str(PATIENCE_S))
 DIGEST = "a" * 64
 
 
@@ -102,7 +104,7 @@ def test_a_service_works_and_has_its_data_on_the_second_day(site: Site, use: Use
     use.check()
 
     done(site, "stop", deployment)
-    done(site, "start", deployment)
+    done(site, "start", deployment, *AS_LONG_AS_APPLY)
     use.check()
 
     before = containers(deployment)
@@ -117,5 +119,5 @@ def test_a_service_works_and_has_its_data_on_the_second_day(site: Site, use: Use
         for volume in volumes:
             site.ask("/dms/node/volume/delete", Name=volume)
             done(site, "volume", "restore", volume)
-        done(site, "start", deployment)
+        done(site, "start", deployment, *AS_LONG_AS_APPLY)
         use.check()

@@ -20,6 +20,11 @@ from tests.support.programs import PATIENCE_S, layer_for, script
 PATH = "/opt/conda/bin:/opt/packages/bin:/usr/local/bin:/usr/bin:/bin"
 
 
+def compiled(*modules: str) -> str:
+    """Return the line of a Dockerfile that compiles what these modules import. Else each container would do so."""
+    return f"RUN python3 -c 'import {', '.join(modules)}'"
+
+
 def user(name: str, uid: int, gid: int) -> str:
     """Return the line of a Dockerfile that adds a user with a home."""
     return (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.apps.image import Image
+from tests.support.apps.image import Image, compiled
 from tests.support.apps.installed import TORCH, Conda, PyPI
 
 UNUSED_OF_TORCH = ("torch/include", "torch/test")
@@ -15,11 +15,16 @@ PYTORCH = Image(
 MLFLOW = Image(
     official="ghcr.io/mlflow/mlflow:v3.18.0",
     contents=(PyPI(("mlflow==3.18.0",), ("*/tests", "*/*/tests")),),
-    layout='ENV MLFLOW_DISABLE_TELEMETRY=true MLFLOW_MODEL_CATALOG_URI=""\nCMD ["python3"]\n',
+    layout=f"""ENV MLFLOW_DISABLE_TELEMETRY=true MLFLOW_MODEL_CATALOG_URI=""
+{compiled("mlflow.cli", "mlflow.server", "mlflow.store.tracking.sqlalchemy_store")}
+CMD ["python3"]
+""",
 )
 
 DASK = Image(
     official="ghcr.io/dask/dask:2026.7.1",
     contents=(PyPI(("dask[distributed,diagnostics]==2026.7.1",), ("*/tests",)), Conda(("tini",))),
-    layout='ENTRYPOINT ["tini", "-g", "--"]\n',
+    layout=f"""{compiled("distributed.cli.dask_worker", "distributed.dashboard.scheduler")}
+ENTRYPOINT ["tini", "-g", "--"]
+""",
 )
