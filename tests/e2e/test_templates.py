@@ -12,7 +12,7 @@ import pytest
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.template.library import templates
 from deployments.spec.template.rules import FOLDER, fill
-from tests.e2e.working import containers, info, leave_nothing, onboard_when_free
+from tests.e2e.working import info, leave_nothing, onboard_when_free
 from tests.support.apps.image import Image
 from tests.support.apps.uses import PASSWORD, USES, Use
 from tests.support.engine import client
@@ -78,6 +78,14 @@ def next_release(image: Image) -> Image:
     return replace(image, layout=f"{image.layout}RUN rm -rf ~/.cache\n")
 
 
+def containers_of(use: Use, deployment: str) -> list[str]:
+    """Return the containers with the images of the first day. The site's own helpers outlive an update."""
+    names = {image.build() for image in use.images.values()}
+    with closing(client()) as engine:
+        listed = engine.api.containers(all=True, filters={"label": f"dms.deployment={deployment}"})
+    return [container["Id"] for container in listed if container["Image"] in names]
+
+
 def crash(site: Site, deployment: str, allocation: str) -> None:
     """Kill an allocation's container, and wait until it has started again and all are healthy."""
 
@@ -107,9 +115,9 @@ def test_a_service_works_and_has_its_data_on_the_second_day(site: Site, use: Use
     done(site, "start", deployment, *AS_LONG_AS_APPLY)
     use.check()
 
-    before = containers(deployment)
+    assert containers_of(use, deployment)
     apply(use, {field: next_release(image) for field, image in use.images.items()}, tmp_path)
-    wait_for(lambda: set(before).isdisjoint(containers(deployment)), what="the end of the old containers")
+    wait_for(lambda: not containers_of(use, deployment), what="the end of the old containers")
     use.check()
 
     if volumes := volumes_of(use):
