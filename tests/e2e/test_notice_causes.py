@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -36,10 +36,13 @@ class Listener:
 
     hooks: Webhooks
     secret: str
+    # The library refuses a signature after five minutes, so each request is verified once, when it is new.
+    verified: list = field(default_factory=list)
 
     def about(self, name: str) -> list[str]:
         """Return the kinds of the notices whose title has this word. A repeat counts once."""
-        documents = {got.id: got.verified(self.secret) for got in list(self.hooks.got)}.values()
+        self.verified += [(got.id, got.verified(self.secret)) for got in self.hooks.got[len(self.verified) :]]
+        documents = dict(self.verified).values()
         return [one["type"] for one in documents if name in one["data"]["title"].split()]
 
     def hears(self, name: str, *kinds: str) -> None:

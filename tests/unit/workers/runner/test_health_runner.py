@@ -12,6 +12,7 @@ from django.db import DatabaseError
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, DeploymentEvent
+from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.health import runner as module
@@ -217,7 +218,8 @@ def test_a_note_that_the_database_does_not_take_is_written_after_the_next_answer
     assert bench.row.health == "healthy"
 
 
-def test_one_owners_checks_leave_hands_for_the_others() -> None:
+def test_one_owners_checks_leave_hands_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)  # or the machine would need 15 GiB of free memory
     bench = Bench(count=30, owners=2)
     bench.runner.turn()
     asked = len(bench.hands.work)
