@@ -17,6 +17,7 @@ from capabilities.caller import identity_of
 from capabilities.paging import under
 from deployments.access.subnet import admin as _subnet  # noqa: F401
 from deployments.billing.cost import admin as _cost  # noqa: F401
+from deployments.billing.usage import admin as _usage  # noqa: F401
 from deployments.lifecycle.array import admin as _array  # noqa: F401
 from deployments.lifecycle.chain import admin as _chain  # noqa: F401
 from deployments.lifecycle.schedule import admin as _schedule  # noqa: F401
@@ -42,7 +43,6 @@ from deployments.models import (
     Sharing,
     SubnetClient,
     Update,
-    UsageHour,
     Version,
     Visit,
     VmImage,
@@ -396,16 +396,6 @@ class SharingAdmin(ReadOnlyAdmin):
     list_filter = ["level"]
     list_select_related = ["deployment", "identity"]
     search_fields = ["deployment__name", "identity__name"]
-
-
-@admin.register(UsageHour)
-class UsageHourAdmin(ReadOnlyAdmin):
-    """The use of each deployment in each hour; the page "Usage" adds it up."""
-
-    list_display = ["hour", "deployment_name", "owner", "team", "node", "cpu_ms", "ram_mib_s", "gpu_held_s"]
-    list_select_related = ["owner", "team__organisation", "node"]
-    search_fields = ["deployment_name", "owner__name"]
-    date_hierarchy = "hour"
 
 
 @admin.register(AcceptedSite)

@@ -196,6 +196,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "attempt",
             "metadata",
             "awaits",
+            "asleep_at",
             "queued_at",
             "queue_until",
             "queue_place",
@@ -326,6 +327,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         "series": ["exact"],
         "site": ["exact"],
         "queued_at": ["isnull"],
+        "asleep_at": ["isnull"],
         "created_at": ["gte", "lte"],
         "updated_at": ["gte", "lte"],
     }

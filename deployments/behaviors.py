@@ -336,12 +336,13 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     rested = rest_end(deployment)
-    if deployment.status in states.TERMINAL and unreached(deployment):
+    ended = deployment.status in states.TERMINAL and not deployment.sleeping
+    if ended and unreached(deployment):
         parts_ask_end(deployment)
         return messages.DeploymentShutdownResponse(ok=True)
-    if deployment.status in states.TERMINAL and rested:
+    if ended and rested:
         return messages.DeploymentShutdownResponse(ok=True)
-    if deployment.status in states.TERMINAL:
+    if ended:
         raise Refusal(
             "deployment_not_running",
             f"the deployment is not running: it is {deployment.status}",

@@ -30,6 +30,7 @@ from deployments.rules.names import name_of
 from deployments.rules.states import TERMINAL
 from deployments.services.confinement import refuse_forbidden
 from deployments.spec.ensemble import Parsed
+from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.dataset.selectors import demand_datasets
@@ -60,7 +61,7 @@ class Work:
         return cls(
             owner=deployment.owner,
             node=deployment.orchestrator,
-            ensemble=ensemble or ensemble_in(deployment.version_id),
+            ensemble=with_copies(ensemble or ensemble_in(deployment.version_id), deployment.copies),
             name=deployment.name,
             machines=Machines(deployment.machines),
             team=deployment.team,
@@ -213,7 +214,7 @@ def admit(
         demand_budget(work.owner, work.team_id, work.machines, now)
     enforce(
         work.owner,
-        demand_of(work.ensemble),
+        demand_of(with_copies(work.ensemble)),
         without=work.deployment.pk if work.deployment else "",
         succeeds=work.name,
         predecessors=predecessors,

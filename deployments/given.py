@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.models import Identity
+from deployments.lifecycle.sleep.rules import with_sleep
 from deployments.placement.quota.services import limits_of
 from deployments.spec.ensemble import Parsed, parse, parse_document
 from deployments.spec.ensemble.model import Ensemble
@@ -15,6 +16,8 @@ from deployments.storage.dataset.selectors import with_datasets
 from deployments.storage.image.services import with_images
 from deployments.storage.secret.services import with_logins
 from deployments.storage.volume.services import volumes_adopted
+from node.capability.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
+from node.selectors import host_node
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +48,13 @@ def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Gi
 def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
     """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
     config = with_datasets(owner, with_images(owner, with_logins(owner, ensemble)))
-    return bound_runtime(owner, volumes_adopted(owner, config))
+    config, of_runtime = bound_runtime(owner, volumes_adopted(owner, config))
+    preferences = (
+        host_node().preferences if any(spec.resources.gpus for spec in config.allocations.values()) else {}
+    )
+    default_s, most_s = (3_600 * preferences.get(name, 0.0) for name in (GPU_SLEEP, GPU_SLEEP_MAX))
+    config, of_sleep = with_sleep(config, default_s=default_s, most_s=most_s)
+    return config, of_runtime + of_sleep
 
 
 def with_runtime(config: Ensemble, max_runtime_s: float | None) -> Ensemble:

@@ -32,6 +32,7 @@ from deployments.models import (
 from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
 from deployments.services.series import kept_by_arrays
+from deployments.services.sleep import sleep_end
 from deployments.services.timeline import announce
 from deployments.storage.volume.unnamed import unnamed_drop
 from node.machine.services.kept import kept_drop
@@ -58,6 +59,7 @@ def deployments_forget(now: datetime) -> int:
     over = Deployment.objects.filter(
         status__in=states.TERMINAL,
         delete_wanted=False,
+        asleep_at=None,
         completed_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s),
     ).exclude(kept_by_arrays())
     return deployments_delete(list(over.values_list("pk", flat=True)), actor="")
@@ -71,6 +73,7 @@ def _mark(keys: list[str], actor: str) -> int:
         )
         usage_keep([row.pk for row in rows], timezone.now())
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
+        sleep_end(rows)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
         parts_retire(rows, timezone.now())

@@ -100,6 +100,18 @@ RULES: list[Rule] = [
         why="one for each deployment, node and hour of the last months",
         by=usage_sweep,
     ),
+    Aged(
+        model="deployments.Sleep",
+        why="one for each sleep of a deployment and each of its nodes, until some months after its end",
+        moment="ended_at",
+        kept_s=NUMBERS.event_retention_s,
+    ),
+    Aged(
+        model="deployments.TrafficHour",
+        why="one for each service, token and hour of the last week",
+        moment="hour",
+        kept_s=NUMBERS.allocation_samples_kept_s,
+    ),
     Swept(
         model="deployments.AllocationSample",
         why="every sample for a day, then one in some minutes for a week",

@@ -20,6 +20,7 @@ from deployments.lifecycle.rights.rules import Rights, feels_rights
 from deployments.lifecycle.rights.services import tight_warnings
 from deployments.lifecycle.version.selectors import readable
 from deployments.models import (
+    GOING_ON,
     UNLISTED,
     Allocation,
     AllocationTombstone,
@@ -192,7 +193,7 @@ def _find(identity: Identity, key: str) -> Deployment | None:
             raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
         return begun[0]
     named = called(rows, identity, key, what="deployments").order_by("-created_at")
-    live = serving(named.filter(status__in=states.UNFINISHED)[:LATEST])
+    live = serving(named.filter(GOING_ON)[:LATEST])
     if len(live) > 1:
         raise _ambiguous(f"named {key} have not ended", live)
     return live[0] if live else last_in_charge(named)
@@ -201,7 +202,7 @@ def _find(identity: Identity, key: str) -> Deployment | None:
 def serving(unfinished: Iterable[Deployment]) -> list[Deployment]:
     """Return those of one name that the name may mean: a predecessor until it is told to stop, then its successor."""
     rows = list(unfinished)
-    going = [row for row in rows if not row.stopping] or rows
+    going = [row for row in rows if row.sleeping or not row.stopping] or rows
     keys = {row.pk for row in going}
     return [row for row in going if keys.isdisjoint(row.predecessors)] or going
 

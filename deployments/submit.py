@@ -45,7 +45,7 @@ from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble import Parsed, Problem
-from deployments.spec.ensemble.copies import writer_warnings
+from deployments.spec.ensemble.copies import with_copies, writer_warnings
 from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.standby import data_warnings
 from deployments.storage.files.services import demand_bundles
@@ -129,7 +129,7 @@ def deployment_submit(
         refuse_second_writer(owner, called, config)
         refuse_second_claim(owner, called, config)
     volumes = volumes_told(owner, config, called)
-    demand = demand_of(config)
+    demand = demand_of(with_copies(config))
     with transaction.atomic():
         before = predecessors_take(owner, called) if replace_same else []
         predecessors = [old.pk for old in before]
@@ -155,6 +155,7 @@ def deployment_submit(
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),
+            on_demand=config.on_demand,
             awaits=True if waits else None,
             reason=waiting_reason(waits),
             queue_wanted=queue,

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 
 from django.db.models import Q
 
-from deployments.lifecycle.version.selectors import ensemble_in, readable
-from deployments.models import Allocation, Array, Deployment, Schedule
+from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, readable
+from deployments.models import ASLEEP, Allocation, Array, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.versions import only
 from deployments.spec.ensemble.document import ensemble_of
@@ -39,18 +39,18 @@ def unplaced(owners: Iterable[int] | None = None) -> Iterator[Unplaced]:
     rows = Deployment.objects.filter(status__in=states.PLACING, desired=states.Desired.RUN, site="")
     if owners is not None:
         rows = rows.filter(owner__in=list(owners))
-    waiting = list(rows.order_by("created_at").values_list("pk", "name", "owner_id", "version_id"))
+    waiting = list(rows.order_by("created_at").only("name", "owner", "version", "copies"))
     if not waiting:
         return
     instances = Allocation.objects.filter(deployment__in=rows).exclude(desired=states.Desired.RETIRE)
     placed = set(instances.values_list("deployment_id", "name"))
-    for pk, called, owner_id, version in waiting:
-        ensemble = ensemble_in(version)
+    for row in waiting:
+        ensemble = ensemble_now(row)
         for node in ensemble.nodes.values():
             for name in node.allocations:
-                if (pk, name) not in placed:
-                    key = allocation_id(pk, node.name, name)
-                    yield Unplaced(key, pk, called, owner_id, node.peer, ensemble.allocations[name])
+                if (row.pk, name) not in placed:
+                    key = allocation_id(row.pk, node.name, name)
+                    yield Unplaced(key, row.pk, row.name, row.owner_id, node.peer, ensemble.allocations[name])
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Planned:
 
 
 def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
-    """Yield what will run later: schedules, also paused ones, arrays, services with hours, both sides of updates."""
+    """Yield what will run later: schedules, also paused ones, arrays, what rests or sleeps, both sides of updates."""
     whose = Q() if owners is None else Q(owner__in=list(owners))
     for schedule in (
         Schedule.objects.filter(whose).select_related("owner").defer("source").order_by("created_at")
@@ -84,6 +84,8 @@ def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
     ):
         assert row.update is not None
         yield from (Planned(row, ensemble_in(key)) for key in {row.version_id, row.update.previous_id})
+    for row in Deployment.objects.filter(whose, ASLEEP).order_by("asleep_at"):
+        yield Planned(row, ensemble_in(row.version_id))
 
 
 def _for_command(schedule: Schedule, ensemble: Ensemble) -> Ensemble:

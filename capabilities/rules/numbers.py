@@ -527,6 +527,13 @@ class Numbers(BidNumbers):
     visit_recheck_s: float = 5.0  # for new requests; account changes apply at once
     visit_route_s: float = 0.25  # so long new requests may go to an instance that has been replaced
     visit_wait_s: float = 30.0  # for the new instance of a service that is being updated
+    visit_wake_s: float = 300.0  # for a service that wakes
+    visit_held_max: int = 200  # so many requests wait for one port that wakes, in each web process
+    demand_look_s: float = 5.0  # for idle deployments, and for the load of copies
+    sleep_cpu_percent: float = 10.0  # of one core; a container that uses more computes
+    sleep_traffic_bytes: int = 20_000  # in a second; a container that moves more is in use
+    wake_again_s: float = 15.0  # after a wake that has failed
+    grow_again_s: float = 60.0  # after copies that were refused, or found no place
     visit_handshake_s: float = 120.0  # a notebook accepts a WebSocket only when its kernel runs
     visit_connections_kept: int = 16  # idle ones to each port
     visit_connection_kept_s: float = 15.0

@@ -33,6 +33,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.outcomes import outcome_of
 from deployments.rules.states import Desired, Status
 from deployments.services.series import series_wake
+from deployments.services.sleep import sleep_begin
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
@@ -116,6 +117,8 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             _store(deployment, desired=Desired.STOP, failure=action.reason)
             if action.given_back:
                 Job.objects.filter(pk=deployment.pk).update(lapsed=True)
+            if action.sleeps_on:
+                sleep_begin(deployment, now)
 
 
 def _on_instances(deployment: Deployment, action: actions.OnInstances, now: datetime) -> None:
@@ -179,6 +182,8 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
         kept_drop(deployment_id=old.pk)
         record(deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {why}", stopped=old.pk)
+        if old.completed_at:  # it has slept, so no end of it will wake its successor
+            wake(ADVANCE, deployment.pk, queue="orchestrator")
     hook_pass_on(deployment, running)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(

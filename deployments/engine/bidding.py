@@ -7,18 +7,20 @@ from dataclasses import replace
 from datetime import datetime
 
 from django.db import transaction
+from django.db.models import QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.billing.cost.rules.tariff import storage_words
 from deployments.billing.cost.services.budgets import USED_UP
+from deployments.engine import instances
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit, Plan
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
 from deployments.engine.subjects import Machine
 from deployments.engine.update import moves
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.bids.rules.request import OutdatedThere, Requested
 from deployments.placement.bids.services import bidding, rounds
@@ -31,6 +33,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import narrowed
+from deployments.services.sleep import sleep_end
 from deployments.services.timeline import record
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.places import request_of
@@ -112,7 +115,7 @@ class Bidder:
     def _ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
         """Begin a round, or go on with the open one, and return how it stands."""
         deployment = self._deployment
-        ensemble = ensemble_in(deployment.version_id)
+        ensemble = ensemble_now(deployment)
         if facts.redundant and (
             facts.move.by_notice if facts.move else not (facts.launching or facts.update)
         ):
@@ -150,7 +153,7 @@ class Bidder:
     def _commit(self, facts: Facts, action: Commit, now: datetime) -> Uncommitted | None:
         """Commit the winning bids of this site, and ask the other sites to commit theirs."""
         deployment = self._deployment
-        ensemble = narrowed(ensemble_in(deployment.version_id), action.names, {})
+        ensemble = narrowed(ensemble_now(deployment), action.names, {})
         winners = {name: self._winners[name] for name in action.machines}
         remote = {name: bid for name, bid in winners.items() if bid.node.site}
         offered = priced_of(remote.values())
@@ -164,6 +167,13 @@ class Bidder:
                     offers=[offer_of(bid) for bid in offered],
                     charged=bool(remote) and begins_at(facts, {bid.node.site for bid in remote.values()}),
                 )
+                if facts.waking:
+                    # Those on other sites follow by the usual rule, in the order of their dependencies.
+                    keys = [instance.key for instance in facts.waking if not instance.site]
+                    instances.resume(deployment, deployment.instances.filter(pk__in=keys), now)
+                    sleep_end([deployment])
+                    self._forget(deployment.bid_requests.filter(round=deployment.attempt))
+                    return None
                 providers = {name: bid.node for name, bid in winners.items()}
                 change, spare = change_in(facts), bool(action.standby)
                 rows = commit_placement(
@@ -176,6 +186,8 @@ class Bidder:
                     terms={bid.ensemble_node: bid.terms for bid in offered},
                 )
                 parts_open(deployment, remote, rows, now)
+                if facts.asleep:
+                    sleep_end([deployment])
                 for text in {storage_words(bid.terms.rates, bid.node.name) for bid in offered} - {""}:
                     record(deployment, EventKind.NOTICE, text)
         except Refusal as refusal:
@@ -216,7 +228,7 @@ class Bidder:
         deployment, nodes = self._deployment, list(facts.nodes_of(action.names))
         if facts.queued:
             # Keep only the newest round of a queued deployment: there may be hundreds.
-            deployment.bid_requests.filter(decided=True).delete()
+            self._forget(deployment.bid_requests.all())
         if action.standby:
             return self._open_for_standby(facts, action.standby, ensemble, now)
         if not facts.launching:
@@ -230,16 +242,17 @@ class Bidder:
         self, facts: Facts, node: str, ensemble: Ensemble, now: datetime
     ) -> tuple[BidRequest, list[Bid]]:
         deployment = self._deployment
-        # It may ask for months, so only the rounds that have placed something stay.
-        in_vain = deployment.bid_requests.exclude(standby="").exclude(
-            round__in=deployment.instances.values("round")
-        )
-        in_vain.filter(decided=True).delete()
+        # It may ask for months.
+        self._forget(deployment.bid_requests.exclude(standby=""))
         taken = {
             one.machine.id for one in facts.instances if one.node == node and (one.live or not one.retired)
         }
         peers = Node.known.filter(pk__in=taken).values_list("peer_id", flat=True)
         return self._send(Requested.of(ensemble, [node]).for_standby(peers), now, NOBODY_AHEAD, node)
+
+    def _forget(self, requests: QuerySet[BidRequest]) -> None:
+        """Delete the rounds that have placed nothing. The bids of the others give the price of what runs."""
+        requests.filter(decided=True).exclude(round__in=self._deployment.instances.values("round")).delete()
 
     def _send(
         self, requested: Requested, now: datetime, ahead: Ahead, standby: str = ""

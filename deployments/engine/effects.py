@@ -31,7 +31,7 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
             )
             return _with_parts(facts, [replace(ending, tries=max(1, part.tries) if part.lost_at else 0)])
         case plan.Fail():
-            failure = action.reason
+            failure, facts = action.reason, replace(facts, asleep=facts.asleep or action.sleeps_on)
             return replace(facts, desired=Desired.STOP, failure=failure, reason=failure, reasons=action.lines)
         case plan.Explain():
             return replace(facts, reason=action.reason, reasons=action.lines, bidding=Waiting())

@@ -109,6 +109,8 @@ class Facts:
     bidding: Bidding = None
     sought: str = ""  # the ensemble node for which the last round has sought a standby
     awaits: bool = False  # for the end of other work
+    may_sleep: bool = False
+    asleep: bool = False  # it has slept, and has not got its room back yet
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None
@@ -181,9 +183,16 @@ class Facts:
         """The instance that the id of each allocation means, by name."""
         return {one.name: one for one in self.instances if one.current}
 
+    @property
+    def waking(self) -> tuple[Instance, ...]:
+        """The instances that have slept, and wait for room on their machines."""
+        return self.in_phase(Phase.RESUMING) if self.asleep else ()
+
     @cached_property
     def missing(self) -> tuple[str, ...]:
-        """The allocations that need an instance. One that somebody has stopped needs none until it is started."""
+        """The allocations that need a place. One that somebody has stopped needs none until it is started."""
+        if self.waking:
+            return tuple(instance.name for instance in self.waking)
         if self.job is not None:
             return ()  # its orchestrator places them
         placed = {

@@ -16,7 +16,7 @@ from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
 from deployments.lifecycle.allocation.services.names import arrange_soon
 from deployments.lifecycle.allocation.services.recovery import attempt_again, attempt_end_ask
 from deployments.lifecycle.allocation.services.waking import wake_nodes
-from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, wanted_in
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.placement.services.commit import commit_again
 from deployments.remote.services.parts import environment_of, note_unkept, parts_tell
@@ -72,7 +72,7 @@ def _succeed(deployment: Deployment, rows: QuerySet[Allocation]) -> list[str]:
 
 def give_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     """Give new instances of this site the addresses of the others, and note what they leave behind."""
-    ensemble = ensemble_in(deployment.version_id)
+    ensemble = ensemble_now(deployment)
     # Instances on one node find each other by name; those on several need each other's addresses.
     if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
         give_environment(rows.filter(node__site="", execution_id=""), environment_of(deployment))
@@ -136,7 +136,7 @@ def again(deployment: Deployment, row: Allocation, why: str, now: datetime) -> N
         return
     attempt_end_ask(row, why)
     # Instances that share its network lose that, and restart with it.
-    names = sharers(ensemble_in(deployment.version_id), [row.name])
+    names = sharers(ensemble_now(deployment), [row.name])
     for other in deployment.allocations.filter(~STOPPING, name__in=names, status=Status.RUNNING).defer(
         "spec"
     ):

@@ -22,14 +22,13 @@ from deployments.engine.update.course import moved_at, update_of
 from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
 from deployments.lifecycle.allocation.services.health import unwaited
 from deployments.lifecycle.allocation.services.uptime import trouble_of
-from deployments.lifecycle.version.selectors import wanted_in
-from deployments.models import Deployment
+from deployments.lifecycle.version.selectors import sleep_after_s, wanted_in, wanted_now
+from deployments.models import GOING_ON, Deployment
 from deployments.placement.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
 from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
-    UNFINISHED,
     AllocationStatus,
     Desired,
     HealthState,
@@ -110,6 +109,8 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         round=deployment.attempt,
         bidding=bidding,
         awaits=bool(deployment.awaits),
+        may_sleep=bool(sleep_after_s(deployment)),
+        asleep=deployment.asleep_at is not None and not deployment.site,
         queue_wanted=deployment.queue_wanted,
         queued=deployment.queued_at is not None,
         queue_until=deployment.queue_until,
@@ -149,7 +150,7 @@ def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[dat
 def _version(deployment: Deployment) -> tuple[Mapping[str, Wanted], str]:
     """Return the wanted version, or nothing and why it cannot be read. Such a deployment can still fail or stop."""
     try:
-        return wanted_in(deployment.version_id), ""
+        return wanted_now(deployment), ""
     except ValueError as fault:
         if not deployment.stopping and (deployment.running_at or deployment.status == Status.UPDATING):
             raise  # an empty version would retire what runs
@@ -163,9 +164,8 @@ def _instances(
     # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
     machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}
     for row in rows:
-        wanted = (version if row.version_id == deployment.version_id else wanted_in(row.version_id)).get(
-            row.name
-        )
+        unreadable = row.version_id == deployment.version_id and not version
+        wanted = None if unreadable else wanted_in(row.version_id).get(row.name)
         yield Instance(
             key=row.id,
             name=row.name,
@@ -286,12 +286,12 @@ def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
     if not deployment.predecessors:
         return ()
     whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)
-    rows = Deployment.objects.filter(pk__in=deployment.predecessors, status__in=UNFINISHED).order_by(
-        "created_at"
-    )
+    rows = Deployment.objects.filter(GOING_ON, pk__in=deployment.predecessors).order_by("created_at")
     return tuple(
-        Predecessor(id=key, name=name, stopping=desired == Desired.STOP, whole=has_whole)
-        for key, name, desired, has_whole in rows.values_list("pk", "name", "desired", Exists(whole))
+        Predecessor(id=key, name=name, stopping=desired == Desired.STOP and not asleep, whole=has_whole)
+        for key, name, desired, asleep, has_whole in rows.values_list(
+            "pk", "name", "desired", "asleep_at", Exists(whole)
+        )
     )
 
 

@@ -259,6 +259,7 @@ class Fail(Action):
     verb = "fail"
     lines: tuple[Line, ...] = ()
     given_back: bool = False
+    sleeps_on: bool = False  # the next use tries again
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,9 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
         if deployment.completed_at is None and all(one.desired in states.UNWANTED for one in asked.instances):
             stop_ask(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
+        if asked.asleep or deployment.asleep_at:
+            deployment.asleep_at = now if asked.asleep and deployment.stopping else None
+            deployment.save(update_fields=["asleep_at"])
         advance_without_bids(deployment)
         plan_accept(deployment, asked.network, now)
     return deployment

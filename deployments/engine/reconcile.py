@@ -67,6 +67,13 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     placing.place,
     standby.place,  # When all else has its place.
 )
+# A deployment that wakes first asks the machines of its containers for bids, and so takes its turn in the queue.
+WHILE_WAKING: Final[tuple[Rule, ...]] = (
+    retiring.not_resumable,
+    retiring.crowded_out,  # Its machine has no room, and it may go elsewhere.
+    ending.fail,
+    placing.place,
+)
 # A provider places nothing, and gets the wishes for its instances from the orchestrator.
 AT_PROVIDER: Final[tuple[Rule, ...]] = (
     losing.on_lost_machines,
@@ -103,7 +110,7 @@ def reconcile(facts: Facts, now: datetime) -> Plan:
             actions.append(action)
             draft = after(draft, action, now)
 
-    for rule in AT_ORCHESTRATOR if facts.job is None else AT_PROVIDER:
+    for rule in AT_PROVIDER if facts.job else WHILE_WAKING if facts.waking else AT_ORCHESTRATOR:
         if draft.desired is Desired.RUN:  # a failure changes it
             follow(rule)
     # An update ends on stored facts, and so not in the step that gives up one of the instances on which it rests.

@@ -20,6 +20,7 @@ from deployments import gate
 from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
+from deployments.engine.rules.ending import ASLEEP
 from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.lifecycle.chain.selectors import waiting_reason
 from deployments.lifecycle.version.selectors import ensemble_in
@@ -29,6 +30,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.series import refuse_array_task
+from deployments.services.sleep import sleep_end
 from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
@@ -193,7 +195,7 @@ def deployment_start(
 
     `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
     A new version that never took over tries that again, as a whole. `changed`: it has just got another version,
-    so what has completed runs again only if that version changes it.
+    so what has completed runs again only if that version changes it. One that sleeps waits in the queue for its room.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
@@ -203,8 +205,10 @@ def deployment_start(
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:
-            refuse_second_writer(owner, deployment.name, ensemble)
+            refuse_second_writer(owner, deployment.name, ensemble, but=[pk])
         rows = list(deployment.allocations.select_related("node"))
+        if deployment.sleeping and not chosen:  # what somebody had stopped before stays so
+            rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why == ASLEEP]
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
         starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
@@ -216,15 +220,20 @@ def deployment_start(
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
         deployment.predecessors = predecessors
         deployment.attempt += 1  # what has run before belongs to no round of this launch
+        deployment.queue_wanted |= deployment.asleep_at is not None
         deployment.queue_until = (
             now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
         )
         if deployment.update_id or not {row.pk for row in unfinished} <= {row.pk for row in starting}:
             deployment.running_at = now  # no launch: an update watches it, or the others stay as they ended
+            sleep_end([deployment])
         if deployment.awaits:
             deployment.reason = waiting_reason(deployment.waits.all())
-        deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors", "reason"])
-        record(deployment, EventKind.START, f"{name} started it again", actor=actor)
+        deployment.save(
+            update_fields=["attempt", "queue_wanted", "queue_until", "running_at", "predecessors", "reason"]
+        )
+        did = "woke it" if deployment.asleep_at else "started it again"
+        record(deployment, EventKind.START, f"{name} {did}", actor=actor)
         succession_record(deployment, before)
         if not before and had_successor(deployment):
             publications_pass_on(deployment, ensemble, replaces=False, now=now)

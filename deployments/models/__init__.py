@@ -15,7 +15,10 @@ from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
 from deployments.models.deployment import (
+    ASLEEP,
     DOCUMENTS,
+    GOING_ON,
+    IN_SERVICE,
     LOCK_ORDER,
     OF_ARRAY,
     UNLISTED,
@@ -32,12 +35,15 @@ from deployments.models.storage.dataset import Dataset, DatasetCopy, DatasetVers
 from deployments.models.storage.secret import AllocationSecrets, Secret
 from deployments.models.storage.transfer import Transfer, VolumeBackup
 from deployments.models.subnet import Router, Subnet
-from deployments.models.usage import UsageHour
+from deployments.models.usage import Sleep, TrafficHour, UsageHour
 from deployments.models.version import Hook, HookCall, Update, Version
 from deployments.models.vm import VmImage
 
 __all__ = [
+    "ASLEEP",
     "DOCUMENTS",
+    "GOING_ON",
+    "IN_SERVICE",
     "Dataset",
     "DatasetCopy",
     "DatasetVersion",
@@ -80,9 +86,11 @@ __all__ = [
     "ServiceToken",
     "Share",
     "Sharing",
+    "Sleep",
     "Statement",
     "Subnet",
     "SubnetClient",
+    "TrafficHour",
     "Transfer",
     "VolumeBackup",
     "Update",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any, TypeAlias
 
 from django.db import models
@@ -31,6 +32,12 @@ DOCUMENTS = (*UNLISTED, "demand")
 LOCK_ORDER = ("-created_at", "pk")
 # The beginning of `Deployment.series` for the tasks of an array, and for the runs of a schedule.
 OF_ARRAY, OF_SCHEDULE = "array:", "schedule:"
+# Inside an OR, SQLite uses the index for a comparison, and reads all rows for IS NOT NULL.
+ASLEEP = models.Q(asleep_at__gt=datetime.fromtimestamp(0, UTC))
+# A sleeping deployment has the status of a stopped one, because programs know that. It has not ended, though.
+GOING_ON = models.Q(status__in=states.UNFINISHED) | ASLEEP
+# Nobody has asked for the end of these.
+IN_SERVICE = models.Q(status__in=states.UNFINISHED, desired=Desired.RUN) | ASLEEP
 
 
 class Deployment(Recorded):
@@ -48,6 +55,9 @@ class Deployment(Recorded):
         "updated_at",
         "unreconciled",
         "has_subnet",
+        "on_demand",
+        "used_at",
+        "copies",
     )
 
     Status: TypeAlias = states.Status
@@ -160,9 +170,27 @@ class Deployment(Recorded):
     queued_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Waits in the queue since then."
     )
-    # This may be null, so that SQLite adds it without copying the table.
+    # These may be null, so that SQLite adds them without copying the table.
     awaits = models.BooleanField(
         null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+    )
+    on_demand = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="It sleeps when idle, or has copies by load."
+    )
+    used_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="For one that may sleep: its last use or computation.",
+    )
+    asleep_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="It was stopped then because it was idle, and a use starts it. Null once it has room again.",
+    )
+    copies = models.JSONField(
+        null=True, blank=True, editable=False, help_text="The wanted copies of services with `autoscale`."
     )
     # The span in which the row was created (`deployments/tracing.py`); empty while traces are off.
     trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
@@ -229,6 +257,9 @@ class Deployment(Recorded):
                 condition=models.Q(delete_wanted=True),
                 name="deployment_deleted",
             ),
+            models.Index(
+                fields=["asleep_at"], condition=models.Q(asleep_at__isnull=False), name="deployment_asleep"
+            ),
             # For the queue and the sweeps of a node, which must not read its ended deployments.
             models.Index(fields=["orchestrator", "status"], name="deployment_of_node"),
             # For lists of one status, and for the sweep over unfinished deployments.
@@ -256,7 +287,9 @@ class Deployment(Recorded):
     @property
     def shown(self) -> str:
         """The state that people see: the status, or the outcome where Completed would hide it."""
-        return shown_state(self.status, self.outcome, queued=bool(self.awaits))
+        return shown_state(
+            self.status, self.outcome, queued=bool(self.awaits), asleep=self.asleep_at is not None
+        )
 
     @property
     def source(self) -> str:
@@ -288,6 +321,11 @@ class Deployment(Recorded):
     def stopping(self) -> bool:
         """Whether its end is wanted, or was."""
         return self.desired == Desired.STOP
+
+    @property
+    def sleeping(self) -> bool:
+        """Whether it sleeps or is falling asleep, and nobody has woken it yet."""
+        return self.asleep_at is not None and self.stopping
 
     @property
     def launched(self) -> bool:

@@ -15,6 +15,7 @@ from django.utils import timezone
 from deployments.access.open.probes import PROBES
 from deployments.access.open.routes import service_of
 from deployments.lifecycle.allocation.rules.health import ready
+from deployments.lifecycle.version.selectors import sleep_after_s
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
 from deployments.pages.change.progress import Moving, Progress, moving_of, progress_of
@@ -42,7 +43,7 @@ from deployments.storage.volume.unnamed import going_with
 from node.capability.rules.money import Total
 from node.machine.services.kept import kept_size
 from node.models import KeptContainer
-from node.pages.rules.formats import count
+from node.pages.rules.formats import count, span
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
@@ -122,9 +123,10 @@ class DeploymentPage:
 
         A service that depends on others is their front, and comes first.
         """
-        ports = PROBES.http_ports(self.allocations)
+        asleep = self.deployment.asleep_at is not None
+        ports = PROBES.http_ports(self.allocations, asleep=asleep)
         found: dict[tuple[str, int], WebPage] = {}
-        for a in sorted(self.reachable, key=lambda row: -row.level):
+        for a in sorted(self.allocations if asleep else self.reachable, key=lambda row: -row.level):
             for port in ports.get(a.pk, ()):
                 found.setdefault((service_of(a), port), WebPage(a, service_of(a), port))
         return list(found.values())
@@ -279,7 +281,14 @@ class DeploymentPage:
     @property
     def stoppable(self) -> bool:
         """Whether the deployment can be shut down."""
-        return self.deployment.status not in states.TERMINAL and not self.deployment.stopping
+        deployment = self.deployment
+        return deployment.sleeping or (deployment.status not in states.TERMINAL and not deployment.stopping)
+
+    @property
+    def sleep_after(self) -> str:
+        """The time without use after which it sleeps, in words; empty for never."""
+        after_s = sleep_after_s(self.deployment)
+        return span(after_s) if after_s else ""
 
     @property
     def deletable(self) -> bool:
@@ -324,6 +333,8 @@ class DeploymentPage:
         live = [a for a in self.allocations if a.status in {"pending", "running", "standby"}]
         machines = len({allocation.node_id for allocation in live})
         others = len({allocation.node.site for allocation in live} - {""})
+        if self.deployment.sleeping:
+            return "No use wakes it any more, until somebody starts it. Logs and volumes are kept."
         if not live:
             return "Nothing of it has started yet."
         more = "at least " if self.allocations_total > len(self.allocations) else ""

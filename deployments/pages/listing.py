@@ -13,9 +13,10 @@ from django.db.models import Count, F, Q, QuerySet
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from capabilities.services import sees_all
+from deployments.access.open.rules import SLEEPING
 from deployments.access.open.selectors import Publication, publications
 from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.models import Allocation, Array, Deployment, Part
+from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
 from deployments.pages.arrays.lines import SHOWN, ArrayLine, array_lines, array_totals
 from deployments.placement.queue.services.queue import places as queue_places
 from deployments.rules.outcomes import Outcome
@@ -27,7 +28,7 @@ from node.peers.selectors.names import SiteNames
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
-    *("created_at", "queued_at", "awaits", "running_at", "team_id", "owner__name", "owner__did"),
+    *("created_at", "queued_at", "awaits", "asleep_at", "running_at", "team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
@@ -53,7 +54,7 @@ SHOWN_APART: dict[str, tuple[str, ...]] = {
 }
 # People see one state for these two, so the list counts and filters both as the first.
 FINDING = (Deployment.Status.PREPARING, Deployment.Status.COMMITTING)
-SHOWN_STATES = (QUEUED, *Deployment.Status, *ENDS)
+SHOWN_STATES = (QUEUED, *Deployment.Status, SLEEPING, *ENDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +103,7 @@ class Row:
     @property
     def progress(self) -> str:
         """How many of its allocations run, or have finished once it has ended."""
-        if self.deployment.status == Deployment.Status.COMPLETED:
+        if self.deployment.status == Deployment.Status.COMPLETED and not self.deployment.sleeping:
             return f"{self.completed} of {self.allocations} finished"
         lost = f", {self.lost} lost" if self.lost else ""
         return f"{self.running} of {self.allocations} running{lost}"
@@ -208,6 +209,11 @@ def _waiting() -> Q:
     return Q(Q(queued_at__isnull=False) | Q(awaits=True), status=Deployment.Status.PREPARING)
 
 
+def _sleeping() -> Q:
+    # The subquery reads the small index of these, where a plain condition would read every stopped row.
+    return Q(pk__in=Deployment.objects.filter(ASLEEP).order_by().values("pk"), outcome=Outcome.STOPPED)
+
+
 def _ended() -> Q:
     return Q(status=Deployment.Status.COMPLETED, outcome__in=ENDS)
 
@@ -229,6 +235,9 @@ def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})
+    if totals[Outcome.STOPPED]:
+        totals[SLEEPING] = rows.filter(_sleeping()).count()
+        totals[Outcome.STOPPED] -= totals[SLEEPING]
     return {str(name): totals[name] for name in SHOWN_STATES if totals[name]}
 
 
@@ -249,8 +258,10 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
     totals = totals_of(rows, of_arrays)
     if status == QUEUED:
         rows = rows.filter(_waiting())
+    elif status == SLEEPING:
+        rows = rows.filter(_sleeping())
     elif status in ENDS:
-        rows = rows.filter(status=Deployment.Status.COMPLETED, outcome=status)
+        rows = rows.filter(status=Deployment.Status.COMPLETED, outcome=status).exclude(_sleeping())
     elif status in FINDING:
         status = str(FINDING[0])
         rows = rows.filter(status__in=FINDING).exclude(_waiting())

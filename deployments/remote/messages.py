@@ -205,6 +205,11 @@ class PartRequest(PartOf):
         alias="Network",
         description="The plan of the private network, if nodes of this site are members.",
     )
+    asleep: bool | None = Field(
+        None,
+        alias="Asleep",
+        description="The next use starts the stopped instances, so no pruning takes the job.",
+    )
 
     @field_validator("instances")
     @classmethod

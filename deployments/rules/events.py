@@ -24,6 +24,7 @@ class EventKind(StrEnum):
     RESULTS = "results"
     PUBLISH = "publish"
     UPDATE = "update"
+    SCALE = "scale"
     SHUTDOWN = "shutdown"
     START = "start"  # somebody started an ended deployment again
 

@@ -25,7 +25,7 @@ from deployments.spec.ensemble.workload.options import HOST
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
 IN_PLACE: Final = frozenset(
-    {"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback", "backup"}
+    {"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback", "backup", "autoscale"}
 )
 
 

@@ -12,6 +12,7 @@ from deployments.rules.demand import LASTS
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.selectors import launched
+from deployments.services.sleep import sleep_end
 from deployments.services.timeline import announce, record
 from node.models import Node
 from node.wake import wake
@@ -22,10 +23,11 @@ ADVANCE = "workers.tasks.orchestrate.advance"
 def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool = False) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
-    Return 1 for the first request, 0 for others.
+    No use wakes it afterwards. Return 1 for the first request, 0 for others.
     """
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
+    asked = sleep_end([deployment]) or asked
     if asked:
         record(deployment, EventKind.SHUTDOWN, text, actor=actor)
         announce(deployment)

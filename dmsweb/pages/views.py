@@ -13,7 +13,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
 from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.models import Array, Deployment, LendingPause
+from deployments.models import GOING_ON, Array, Deployment, LendingPause
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
 from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
@@ -43,9 +43,11 @@ def overview(request: HttpRequest) -> HttpResponse:
     mine = listed_for(identity) if may_list else Deployment.objects.none()
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
     newest = array_lines(arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN)
-    unfinished = list(light(mine.filter(status__in=states.UNFINISHED)).order_by("-created_at")[:SHOWN])
+    # The subquery reads two small indexes, where the plain condition would read all rows of the list.
+    going_on = mine.filter(pk__in=Deployment.objects.filter(GOING_ON).order_by().values("pk"))
+    unfinished = list(light(going_on).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
-        ended = light(mine.filter(status__in=states.TERMINAL)).order_by("-created_at")
+        ended = light(mine.filter(status__in=states.TERMINAL, asleep_at=None)).order_by("-created_at")
         unfinished += list(ended[: SHOWN - len(unfinished)])
     lines = latest_events(identity, SHOWN) if invocation.may(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
@@ -63,7 +65,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node_state": node_state(node),
         "meters": meters,
         "totals": totals_of(
-            mine.filter(status__in=states.UNFINISHED),
+            going_on,
             array_totals(arrays.filter(ended_at=None)) if newest else {},
         ),
         "rows": sorted(table, key=_rank, reverse=True)[:SHOWN],
@@ -91,7 +93,7 @@ def _rank(line: Row | ArrayLine) -> tuple[bool, datetime]:
     """Put what has not ended first, and among that the newest."""
     if isinstance(line, ArrayLine):
         return not line.array.ended, line.array.created_at
-    return line.deployment.status in states.UNFINISHED, line.deployment.created_at
+    return line.deployment.status in states.UNFINISHED or line.deployment.sleeping, line.deployment.created_at
 
 
 @require_safe

@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import MutableMapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from http import HTTPStatus
-from typing import Any
 from urllib.parse import parse_qs, urlencode
 
 from channels.db import database_sync_to_async
@@ -22,16 +20,29 @@ from django.template.loader import render_to_string
 from capabilities.rules.hosts import loopback
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.access.open.rules import SLEEPING, WAKING
 from deployments.access.open.services import CONNECTIONS
+from deployments.access.open.traffic import Caller
 from deployments.access.open.visits import visit_enter
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
-from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
+from dmsweb.proxy.http import Message, Receive, Scope, Send, exchange, target_of
+from dmsweb.proxy.metering import Metered
 from dmsweb.proxy.rules import calls
-from dmsweb.proxy.rules.headers import SAFE, TOKEN, Headers, at_the_site, cookie, from_elsewhere, to_service
+from dmsweb.proxy.rules.headers import (
+    SAFE,
+    Headers,
+    at_the_site,
+    cookie,
+    doubtful_token,
+    from_elsewhere,
+    service_token,
+    to_service,
+)
 from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
+from dmsweb.proxy.rules.use import WAITING, Sender
 from dmsweb.proxy.websocket import carry
 from workers.streams.connection.copies import UPDATING, Way, service_port
 
@@ -39,12 +50,16 @@ from workers.streams.connection.copies import UPDATING, Way, service_port
 OWN = "/.dms/"
 ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
-TOKEN_MAX = 200
+# A person soon gets a page that shows how the service wakes. Only a program waits for the answer.
+WAKE_S = {Sender.PERSON: 1.5, Sender.PROGRAM: None, Sender.TAB: 0.0, Sender.POLL: 0.0}
+UNAVAILABLE = frozenset((UPDATING, SLEEPING, WAKING, "not_woken"))
 # A service that starts soon: its page asks again by itself.
-WAITS = frozenset(("allocation_not_running", "port_closed", "only_loopback", UPDATING))
+WAITS = frozenset(("allocation_not_running", "port_closed", "only_loopback", UPDATING, WAKING))
 RETRY_AFTER = (b"retry-after", b"2")
 TITLES = {
     UPDATING: "It is being updated",
+    WAKING: "It is waking up",
+    "not_woken": "It cannot wake",
     "port_closed": "Nothing listens there yet",
     "only_loopback": "It listens only to itself",
     "allocation_not_running": "It does not run",
@@ -70,7 +85,7 @@ class Services:
             name = await _name_at(host)
             if (
                 name is None
-                and TOKEN in dict(scope["headers"])
+                and service_token(scope["headers"]) is not None
                 and validate_host(split(host)[0], settings.ALLOWED_HOSTS)
             ):
                 name = ""
@@ -104,7 +119,8 @@ class Request:
         self.method: str = "GET" if self.socket else scope["method"]
         # Whether a page of another service of the same deployment causes it.
         self.called = False
-        self.token = dict(self.headers).get(TOKEN, b"").decode("latin-1")[:TOKEN_MAX]
+        self.token = service_token(self.headers) or ""
+        self.stranger = True
 
     async def answer(self) -> None:
         """Pass the request on to the service, or say why not."""
@@ -123,10 +139,19 @@ class Request:
                 await self._pass_on()
         except NotEntered:
             await self._not_entered()
-        except Unopened as fault:
-            await self._refuse(503 if fault.code == UPDATING else 502, fault.code, fault.detail)
         except Refusal as refusal:
-            await self._refuse(refusal.status, refusal.code, refusal.detail)
+            status = (
+                503
+                if refusal.code in UNAVAILABLE
+                else 502
+                if isinstance(refusal, Unopened)
+                else refusal.status
+            )
+            # The reason may tell of the owner's budget.
+            private = refusal.code == "not_woken" and self.stranger
+            await self._refuse(
+                status, refusal.code, "it sleeps, and cannot wake now" if private else refusal.detail
+            )
 
     async def _pass_on(self) -> None:
         self.called = await self._from_its_deployment()
@@ -137,35 +162,50 @@ class Request:
         kinds = ("visit", "call") if self.called else ("visit",)
         cookies = (cookie(self.headers, cookie_name(self.secure, kind)) for kind in kinds)
         # With a token, no cookie counts. So the request cannot act in a visitor's name, whatever page has sent it.
-        key = Key(self.name, "" if self.token else next(filter(None, cookies), ""), self.token)
+        key = Key(
+            self.name,
+            "" if self.token else next(filter(None, cookies), ""),
+            self.token,
+            doubtful_token(self.headers),
+        )
         target = await GATE.admit(key)
+        self.stranger = not target.visitor
         trusted = target.public or self.called or self.token
         if not trusted and from_elsewhere(self.headers, self.method, f"{self.scheme}://{self.host}"):
             text = "A page of another address tried to use this service. Open the service itself instead."
             raise Refusal("from_elsewhere", text, status=403)
         client = self.scope.get("client") or ("", 0)
-        headers = to_service(self.headers, client=client[0], scheme=self.scheme)
+        headers = to_service(
+            self.headers,
+            client=client[0],
+            scheme=self.scheme,
+            api_token=key.bearer if target.has_api_token else "",
+        )
         work = carry if self.socket else exchange
+        caller = Caller(target.deployment, target.service, target.token_key)
+        metered = Metered(caller, self.scope, self.receive, self.send)
         way = Way(
             service_port(target.deployment, target.service, target.port),
-            preferred=cookie(self.headers, cookie_name(self.secure, "copy")),
+            preferred="" if self.token else cookie(self.headers, cookie_name(self.secure, "copy")),
             visit=key.cookie if target.visitor else "",  # all who have a link have the same cookie
+            waker=target.visitor_name if metered.sender.wakes else "",
+            wake_s=WAKE_S[metered.sender],
         )
         # A service may get copies later. Where the site has a cookie anyway, a visitor then keeps the first one.
         early = not target.public and b"text/html" in dict(self.headers).get(b"accept", b"")
 
-        async def send(message: MutableMapping[str, Any]) -> None:
-            moved = "headers" in message and way.copy and way.copy.name != way.preferred
+        async def send(message: Message) -> None:
+            moved = "headers" in message and not self.token and way.copy and way.copy.name != way.preferred
             if moved and way.copy and (early or way.copy.name != target.service or len(way.route.copies) > 1):
                 message["headers"] = [*message["headers"], self._cookie("copy", way.copy.name)]
             if "headers" in message and self.called and not target.public:
                 message["headers"] = calls.despite_the_cookie(self.headers, message["headers"])
             if "headers" in message and not self.name:
                 message["headers"] = at_the_site(message["headers"])
-            await self.send(message)
+            await metered.send(message)
 
-        with await CONNECTIONS.aheld(target.holder(client[0])):
-            await work(way, self.scope, headers, self.receive, send, GATE.watched(key))
+        with await CONNECTIONS.aheld(target.holder(client[0])), closing(way), metered.counted():
+            await work(way, self.scope, headers, metered.receive, send, GATE.watched(key))
 
     async def _from_its_deployment(self) -> bool:
         host = calls.calling_host(self.headers, self.method, self.scheme, self.host)
@@ -212,7 +252,7 @@ class Request:
     async def _not_entered(self) -> None:
         """Send people to the site, which lets them in; tell programs."""
         given = dict(self.headers)
-        if TOKEN in given:
+        if service_token(self.headers) is not None:
             await self._refuse(401, "not_entered", "This token has ended, or is not for this service.")
             return
         person = (
@@ -251,9 +291,9 @@ class Request:
     async def _refuse(self, status: int, code: str, text: str) -> None:
         """Answer with a page for people, and with a sentence for programs."""
         if b"text/html" not in dict(self.headers).get(b"accept", b""):
-            await self._respond(
-                status, [(b"content-type", b"text/plain; charset=utf-8")], f"{text}\n".encode()
-            )
+            plain = [(b"content-type", b"text/plain; charset=utf-8")]
+            waits = [(WAITING, code.encode())] if code in WAITS else []
+            await self._respond(status, plain + waits, f"{text}\n".encode())
             return
         nonce = secrets.token_urlsafe(18)
         context = {

@@ -30,6 +30,7 @@ from deployments.access.open.services import Ticket, open_refused
 from deployments.access.open.token.services import token_of
 from deployments.access.open.visits import allocation_at, visit_of
 from deployments.models import Access
+from dmsweb.accounts.token.services import api_token_with
 from dmsweb.sockets.access import Entrance
 from dmsweb.sockets.watch import watched
 from node.actors.rules.limits import address_key
@@ -46,7 +47,7 @@ class Target:
     """The port of a service to which a request goes.
 
     `public`: everybody may open it, so a request of any page may pass. `visitor` is the person who has come, if
-    they are logged in or have created the token.
+    they are logged in or have created the token. `has_api_token`: the key's `bearer` is one of this site.
     """
 
     deployment: str
@@ -55,6 +56,9 @@ class Target:
     public: bool = False
     owner: int = 0
     visitor: int = 0
+    visitor_name: str = "a visitor"
+    token_key: str = ""
+    has_api_token: bool = False
 
     def holder(self, address: str) -> Holder:
         """Return for whom a connection from this IP address counts. Strangers share one part for each publisher."""
@@ -76,6 +80,7 @@ class Key:
     name: str
     cookie: str
     token: str = ""
+    bearer: str = ""
 
 
 @dataclass(slots=True)
@@ -214,6 +219,9 @@ def _checked(key: Key) -> Kept:
             public=access_at(address, meant) == Access.EVERYBODY,
             owner=address.owner_id,
             visitor=visitor,
+            visitor_name=identity.name if visitor else "a visitor",
+            token_key=token.key if token and visitor else "",
+            has_api_token=bool(key.bearer and api_token_with(key.bearer)),
         )
     except (NotEntered, Refusal) as fault:
         result = fault

@@ -17,9 +17,11 @@ from dmsweb.sockets.watch import Lapsed
 from workers.streams.connection.copies import ServicePort, Way, connect_to
 
 Scope = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
 Watch = AbstractAsyncContextManager[None]
+CLEAR_S = 1.0
 
 
 class Pool:
@@ -27,6 +29,7 @@ class Pool:
 
     def __init__(self) -> None:
         self._idle: dict[ServicePort, dict[Copy, list[tuple[float, ServiceConnection]]]] = {}
+        self._timers: dict[ServicePort, asyncio.TimerHandle] = {}
 
     def take(self, port: ServicePort, copy: Copy, idle_s: float) -> ServiceConnection | None:
         """Return the connection that was used last, if it is still open and has rested for less than `idle_s`."""
@@ -40,7 +43,6 @@ class Pool:
         """Keep a connection after a request."""
         idle = self._idle.setdefault(port, {}).setdefault(copy, [])
         idle.append((time.monotonic(), connection))
-        asyncio.get_running_loop().call_later(NUMBERS.visit_connection_kept_s, self._clear, port)
         if len(idle) > NUMBERS.visit_connections_kept:
             idle.pop(0)[1].close()
         self._clear(port)
@@ -54,7 +56,11 @@ class Pool:
                 idle.pop(0)[1].close()
             if not idle:
                 del copies[copy]
-        if not copies:
+        if timer := self._timers.pop(port, None):
+            timer.cancel()
+        if copies:
+            self._timers[port] = asyncio.get_running_loop().call_later(CLEAR_S, self._clear, port)
+        else:
             self._idle.pop(port, None)
 
 
@@ -75,7 +81,7 @@ async def exchange(
     """
     begun = False
 
-    async def noted(message: MutableMapping[str, Any]) -> None:
+    async def noted(message: Message) -> None:
         nonlocal begun
         begun = True
         await send(message)

@@ -18,7 +18,7 @@ from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.access.open.routes import allocation_meant, service_of
-from deployments.access.open.rules import PUBLISH
+from deployments.access.open.rules import PUBLISH, VISITORS_COST
 from deployments.access.open.selectors import access_at
 from deployments.access.open.services import OPEN
 from deployments.access.open.visits import address_of, allocation_at, visit_ask
@@ -82,6 +82,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
         "allocation": found,
         "service": service_of(found),
         "port": port,
+        "cost": VISITORS_COST if deployment.on_demand else "",
         "choices": Access.choices,
         "address": address,
         "access": access_at(address, deployment.pk),

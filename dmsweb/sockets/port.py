@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 
 from channels.db import database_sync_to_async
@@ -21,6 +21,7 @@ from capabilities.rules.supplies import Holder
 from deployments.access.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
 from deployments.lifecycle.allocation.selectors import holder_of
 from deployments.models import Allocation
+from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
 from workers.streams.connection.copies import Way, connect_to, service_port
@@ -56,7 +57,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
                 if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                     raise refusal
                 held.enter_context(await CONNECTIONS.aheld(await self.holder()))
-                streams = await self._connected()
+                streams = await self._connected(who.identity.name)
             except Refusal as refusal:
                 await self.send(text_data=json.dumps({"error": refusal.problem()}))
                 await self.close(REFUSED)
@@ -79,21 +80,22 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         """Return the ticket; Refusal if it is not valid."""
         return ticket_read(self.scope["url_route"]["kwargs"]["ticket"])
 
-    async def _connected(self) -> Streams:
+    async def _connected(self, person: str) -> Streams:
         protocol = Unconnected()
-        transport, _ = await self.reach(lambda: protocol)
+        transport, _ = await self.reach(lambda: protocol, person)
         return protocol.streams(transport)
 
-    async def reach(self, factory: Factory) -> Connected:
+    async def reach(self, factory: Factory, person: str) -> Connected:
         """Connect to the instance that serves now. All connections of a ticket go to the same copy."""
         ticket = self.ticket
+        rows = Allocation.objects.filter(pk=ticket.allocation).values_list("deployment_id", "name")
+        self.deployment_id, name = await database_sync_to_async(rows.get)()
+        METER.use(self.deployment_id)
         if ticket.site or ticket.host:  # these have chosen their instance
             return await connect_to(ticket.allocation, ticket.port, factory, ticket.host)
-        rows = Allocation.objects.filter(pk=ticket.allocation).values_list("deployment_id", "name")
-        deployment, name = await database_sync_to_async(rows.get)()
-        port = service_port(deployment, ticket.service or name, ticket.port)
-        way = Way(port, preferred=name, visit=ticket.allocation)
-        return await way.open(lambda copy: connect_to(copy.key, ticket.port, factory))
+        port = service_port(self.deployment_id, ticket.service or name, ticket.port)
+        with closing(Way(port, preferred=name, visit=ticket.allocation, waker=person)) as way:
+            return await way.open(lambda copy: connect_to(copy.key, ticket.port, factory))
 
     async def _carry(self, allocation: Streams) -> None:
         """Copy between the socket and the allocation until the connection ends."""
@@ -132,11 +134,13 @@ class Messages:
         message = await self._consumer.messages.get()
         if isinstance(message, int):
             raise ConnectionResetError(f"the socket was lost: {message}")
+        METER.use(self._consumer.deployment_id)
         return message
 
     async def send(self, message: bytes | str) -> None:
         """Send a message."""
         if isinstance(message, bytes):
+            METER.use(self._consumer.deployment_id)
             await self._consumer.send(bytes_data=message)
         else:
             await self._consumer.send(text_data=message)

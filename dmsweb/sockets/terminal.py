@@ -38,6 +38,7 @@ from deployments.access.exec.messages import SIZE_MAX
 from deployments.access.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
 from deployments.entry.checks import exec_refused
 from deployments.outside import OUTSIDE, Terminal, Unopened
+from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import look_at, watched
 
@@ -109,6 +110,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """Open the terminal, run the session, and always record how it ended."""
         code: int | None = None
         reason = "lost"
+        self._note_use()
         try:
             terminal = await self._open()
             async with watched(self.look, [who.user], NUMBERS.exec_recheck_s):
@@ -212,6 +214,8 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 await self.shown.wait()
             await self.send(bytes_data=chunk)
             self.bytes_out += len(chunk)
+            if not self.session.tty:  # a download is use, and a forgotten `top` is none
+                self._note_use()
             self.moved = asyncio.get_running_loop().time()
 
     async def _input(self, terminal: Terminal) -> None:
@@ -219,6 +223,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await in_thread(terminal.write, chunk)
             self.waiting -= len(chunk)
             self.bytes_in += len(chunk)
+            self._note_use()
             self.room.set()
             self.moved = asyncio.get_running_loop().time()
             await self._say({"taken": len(chunk)})
@@ -233,6 +238,10 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                     "idle", f"there was no input or output for {NUMBERS.exec_idle_s:g} s", status=408
                 )
             await database_sync_to_async(self._seen)(terminal)
+
+    def _note_use(self) -> None:
+        if key := self.session.allocation_id:
+            METER.use(key.partition("_")[0])
 
     def _seen(self, terminal: Terminal) -> None:
         exec_seen(self.session, bytes_in=self.bytes_in, bytes_out=self.bytes_out, handle=terminal.handle)

@@ -17,6 +17,7 @@ from node.capability.services import PLACE, rates_of
 from node.models import Node
 from node.pages.forms import BehaviorForm
 
+IN_HOURS = ("idle_gpus", "gpu_sleep_after", "gpu_sleep_after_max")
 _SPAN = re.compile(r"([a-z, -]+?)\s+([0-9:]{4,5})\s*-\s*([0-9:]{4,5})")
 # The field of the form for each path in the reasons of a refusal.
 _FIELDS = {
@@ -30,13 +31,24 @@ _FIELDS = {
     "Preferences.owners": "allow",
     "Preferences.opening_hours": "hours",
     "Preferences.lock_bids": "lock_bids",
-    "Preferences.idle_gpus": "idle_gpus",
+    **{f"Preferences.{name}": name for name in IN_HOURS},
     "Preferences.container_rights": "container_rights",
     f"Preferences.{CONTRACTS}": "contracts",
     "Preferences.prefer": "prefer",
     "Preferences.ports_own_site": "ports_own_site",
     "Preferences.ports_other_sites": "ports_other_sites",
 }
+
+
+class HoursField(forms.Field):
+    """A number of hours, with or without its unit."""
+
+    def to_python(self, value: str | None) -> float | None:
+        text = (value or "").replace(" ", "").removesuffix("h")
+        try:
+            return float(text) if text else None
+        except ValueError:
+            raise forms.ValidationError("A number of hours, such as 2.") from None
 
 
 class CapabilityForm(BehaviorForm):
@@ -102,9 +114,18 @@ class CapabilityForm(BehaviorForm):
         help_text="A bid to another site reserves its resources for this long. Empty: only a commit reserves "
         "resources.",
     )
-    idle_gpus = forms.CharField(
+    gpu_sleep_after = HoursField(
         required=False,
-        max_length=10,
+        label="Let services with GPUs sleep, after so many idle hours",
+        help_text="It counts on the site's first machine, for new versions that name no time. Empty: never.",
+    )
+    gpu_sleep_after_max = HoursField(
+        required=False,
+        label="The most idle hours that services with GPUs may ask for",
+        help_text="Empty: their owners may also say never.",
+    )
+    idle_gpus = HoursField(
+        required=False,
         label="End work that leaves its GPUs idle, in hours after the notice",
         help_text="The notice comes after an hour without use. Empty: only the notice",
     )
@@ -172,14 +193,6 @@ class CapabilityForm(BehaviorForm):
         except ValueError:
             raise forms.ValidationError("A number of seconds, such as 30.") from None
 
-    def clean_idle_gpus(self) -> float | None:
-        """Return the hours as a number."""
-        text = self.cleaned_data["idle_gpus"].replace(" ", "").removesuffix("h")
-        try:
-            return float(text) if text else None
-        except ValueError:
-            raise forms.ValidationError("A number of hours, such as 2.") from None
-
     def clean_prefer(self) -> dict[str, str]:
         """Return the weights by name; `prefer` itself checks them."""
         words = [item.split() for item in self.cleaned_data["prefer"].split(",") if item.strip()]
@@ -215,7 +228,7 @@ class CapabilityForm(BehaviorForm):
                 CONTRACTS: bool(data["contracts"]) or None,
                 "opening_hours": hours,
                 "lock_bids": data["lock_bids"],
-                "idle_gpus": data["idle_gpus"],
+                **{name: data[name] for name in IN_HOURS},
                 "prefer": data["prefer"],
                 "container_rights": data["container_rights"],
                 "ports_own_site": data["ports_own_site"].strip(),
@@ -246,7 +259,6 @@ def _initial(node: Node) -> dict[str, object]:
     owners = preferences.get("owners", {})
     hours = preferences.get("opening_hours", {})
     percent, lock_s = preferences.get("owner_share"), preferences.get("lock_bids")
-    notice_h = preferences.get("idle_gpus")
     return {
         "name": node.name,
         "price": rates.words if (rates := rates_of(node)) else "",
@@ -258,7 +270,7 @@ def _initial(node: Node) -> dict[str, object]:
         "allow": "\n".join(owners.get("allow", [])),
         "deny": "\n".join(owners.get("deny", [])),
         "lock_bids": f"{lock_s:g}" if lock_s else "",
-        "idle_gpus": f"{notice_h:g}" if notice_h else "",
+        **{name: f"{preferences[name]:g}" if name in preferences else "" for name in IN_HOURS},
         "prefer": ", ".join(f"{name} {weight:g}" for name, weight in preferences.get("prefer", {}).items()),
         "container_rights": preferences.get("container_rights", ""),
         "ports_own_site": preferences.get("ports_own_site", ""),

@@ -313,8 +313,11 @@ class Networking(Protocol):
     def arrange(self, deployment_id: str, layout: Layout) -> None:
         """Make the deployment's names and load balancers what the layout says. Harmless when they are."""
 
-    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
-        """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""
+    def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
+        """Pass new connections on to the heir of its names, and wait until the open ones end, or are quiet for so long.
+
+        It calls `alive` meanwhile.
+        """
 
     def listening(self, execution_id: str) -> frozenset[str] | None:
         """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""

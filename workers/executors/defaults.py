@@ -57,7 +57,7 @@ class Defaults(Executor):
         """Return nothing, because the executions have no network."""
         return []
 
-    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+    def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
         """Do nothing, because the executions have no connections."""
 
     def listening(self, execution_id: str) -> frozenset[str] | None:

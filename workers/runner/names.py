@@ -9,12 +9,18 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.lifecycle.allocation.services.names import WITH_NAMES, changing, hands_over, layout_on
+from deployments.lifecycle.allocation.services.names import (
+    WITH_NAMES,
+    changing,
+    drain_chosen_s,
+    hands_over,
+    layout_on,
+)
 from deployments.models import Allocation
 from node.selectors import local_ids
 from workers.executors.base import ExecutorError
@@ -71,21 +77,35 @@ def follow(allocation: Allocation) -> None:
             joining.follow(deployment.pk)
 
 
+class _Hurried(Exception):
+    """An instance has lost the rest of its `drain_period`."""
+
+
 def hand_over(job: Job) -> bool:
     """Lead new connections past an instance that is about to stop, and let it finish the open ones.
 
-    Return False if no other instance goes on with its work.
+    Return False if no other instance goes on with its work, and it has asked for no time of its own.
     """
     allocation, begun = job.allocation, time.monotonic()
-    if not hands_over(allocation):
+    chosen_s = drain_chosen_s(allocation)
+    if not (chosen_s or hands_over(allocation)):
         return False
+    # A model may think for long between two parts of an answer, so a chosen time takes no pause for its end.
+    within_s, quiet_s = chosen_s or NUMBERS.allocation_drain_s, chosen_s or NUMBERS.allocation_drain_quiet_s
+    looked_at = begun
 
     def waiting() -> None:
+        nonlocal looked_at
         job.say("finishing its connections" if time.monotonic() - begun > 1 else "")
+        if chosen_s and time.monotonic() - looked_at > NUMBERS.sweep_pending_s:
+            looked_at = time.monotonic()
+            if not drain_chosen_s(allocation):
+                raise _Hurried
 
     follow(allocation)
     try:
-        executor_of(allocation).drain(allocation.execution_id, NUMBERS.allocation_drain_s, waiting)
+        with suppress(_Hurried):
+            executor_of(allocation).drain(allocation.execution_id, within_s, quiet_s, waiting)
     except ExecutorError as error:
         logger.warning("draining %s: %s; it is stopped all the same", allocation.pk, error.detail)
     job.progress = ""

@@ -37,6 +37,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "news": every("workers.tasks.monitor.news", NUMBERS.notice_news_s, "monitor"),
     "troubles": every("workers.tasks.monitor.troubles", NUMBERS.notice_troubles_s, "monitor"),
     "clients": every("workers.tasks.monitor.clients", NUMBERS.clients_look_s, "monitor"),
+    "demand": every("workers.tasks.orchestrate.demand", NUMBERS.demand_look_s, "network"),
     "hooks": every("workers.tasks.orchestrate.hooks", NUMBERS.hook_sweep_s, "network"),
     "retention": every("workers.tasks.monitor.retention", NUMBERS.retention_sweep_s, "monitor"),
     "backups": every("dmsweb.backup.tasks.look", NUMBERS.backup_look_s, "monitor"),

@@ -14,14 +14,19 @@ from deployments.lifecycle.chain.releasing import waiter_follow
 from deployments.lifecycle.chain.selectors import waiters_due
 from deployments.lifecycle.hook.applying import hook_apply, hooks_due
 from deployments.lifecycle.hook.calls import APPLY
+from deployments.lifecycle.scaling.services import copies_follow
 from deployments.lifecycle.schedule.clock import schedule_advance, schedules_sweep
-from deployments.models import Array, Hook
-from deployments.rules.states import ArrayState
+from deployments.lifecycle.sleep.selectors import activities_of
+from deployments.lifecycle.sleep.services import idle_among, sleep_if_due
+from deployments.models import Array, Deployment, Hook
+from deployments.rules.states import ArrayState, Desired
+from deployments.selectors import launched
 from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK
 from workers.remote.results import awaited
+from workers.runner.reconciliation import guarded
 from workers.runner.sync import local_runner
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, STEPS, Lane, holder_in, send_once
@@ -110,3 +115,18 @@ def schedules() -> None:
 def schedule_step(schedule_id: str) -> None:
     """Store and start the due runs of a schedule. The price of a run may need the bids of other sites."""
     schedule_advance(schedule_id, timezone.now())
+
+
+@shared_task
+@alone
+def demand() -> None:
+    """Let copies follow their load, and put idle deployments to sleep. Those that sleep cost no query."""
+    now = timezone.now()
+    awake = list(Deployment.objects.filter(launched(), on_demand=True, desired=Desired.RUN))
+    activities = activities_of(awake, now)
+    for deployment in idle_among(awake, activities, now):
+        with guarded("putting to sleep", deployment.pk):
+            sleep_if_due(deployment, now)
+    for deployment in awake:
+        with guarded("scaling", deployment.pk):
+            copies_follow(deployment, activities, now)

@@ -11,6 +11,7 @@ from deployments.access.exec.messages import ExecOptions
 from deployments.access.exec.services import EXEC, exec_ask
 from deployments.access.open.behaviors import OpenResponse, PortNamed, open_ticket
 from deployments.access.open.rules import HOST_PATTERN
+from deployments.lifecycle.sleep.services import demand_awake
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
@@ -55,6 +56,7 @@ def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
     allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
     _demand_login(call)
+    _wake(call, allocation)
     return exec_ticket(call, allocation, request.run(), "/ws/exec/")
 
 
@@ -81,7 +83,13 @@ def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
     """Connect to a TCP port from inside a container's network, as `ssh -L` does. The response is that of `open`."""
     allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
     _demand_login(call)
+    _wake(call, allocation)
     return open_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
+
+
+def _wake(call: Call, allocation: Allocation) -> None:
+    if allocation.stopping or allocation.status != Allocation.Status.RUNNING:
+        demand_awake(allocation.deployment, call.invoker.name)
 
 
 def _demand_login(call: Call) -> None:

@@ -13,7 +13,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.access.open.publishing import domain_set, publish
 from deployments.access.open.routes import allocation_meant, route_of
-from deployments.access.open.rules import PUBLISH
+from deployments.access.open.rules import PUBLISH, VISITORS_COST
 from deployments.access.open.selectors import access_at
 from deployments.access.open.services import OPEN, Ticket, not_running
 from deployments.access.open.visits import address_of
@@ -133,6 +133,7 @@ class PublishResponse(Message):
     web_name: str = Field(alias="WebName")
     web_domain: str = Field("", alias="WebDomain")
     domain: str = Field("", alias="Domain")
+    warning: str = Field("", alias="Warning", description="The cost that visitors without a login can cause.")
 
 
 @behavior(
@@ -179,4 +180,5 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         web_name=address.name,
         web_domain=apps_domain(),
         domain=address.domain or "",
+        warning=VISITORS_COST if deployment.on_demand and access != Access.LOGIN else "",
     )

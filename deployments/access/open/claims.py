@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.publishing import labels_of
-from deployments.access.open.rules import CLAIMS, Claim, ServicePort, claims_in, names_for
+from deployments.access.open.rules import CLAIMS, Claim, WebPort, claims_in, names_for
 from deployments.access.open.visits import free_names
 from deployments.models import Deployment, WebAddress
 from deployments.spec.ensemble.model import Ensemble
@@ -20,11 +20,9 @@ from deployments.storage.volume.services import unfinished_called
 from node.site.selectors import apps_domain, site_address
 
 
-def addresses_foreseen(
-    owner: Identity, deployment: str, ports: Iterable[ServicePort]
-) -> dict[ServicePort, Claim]:
+def addresses_foreseen(owner: Identity, deployment: str, ports: Iterable[WebPort]) -> dict[WebPort, Claim]:
     """Return the addresses that the ports of a deployment have, or would get now. Nothing is reserved."""
-    known, claims = _known(owner, deployment), dict[ServicePort, Claim]()
+    known, claims = _known(owner, deployment), dict[WebPort, Claim]()
     for port in ports:
         if address := known.get(port):
             claims[port] = Claim(address.name, _url(address.name, address.domain))
@@ -71,12 +69,12 @@ def refuse_second_claim(owner: Identity, name: str, ensemble: Ensemble) -> None:
         )
 
 
-def _known(owner: Identity, deployment: str) -> dict[ServicePort, WebAddress]:
+def _known(owner: Identity, deployment: str) -> dict[WebPort, WebAddress]:
     rows = WebAddress.objects.filter(owner=owner, deployment_name=deployment, only="").order_by("-pk")
-    return {ServicePort(row.service, row.port): row for row in rows}
+    return {WebPort(row.service, row.port): row for row in rows}
 
 
-def _names(owner: Identity, deployment: str, port: ServicePort) -> list[str]:
+def _names(owner: Identity, deployment: str, port: WebPort) -> list[str]:
     """Return the names that a port may get. The last one is this person's own."""
     names = names_for(deployment, *port)
     digest = hashlib.sha256(ascii((owner.did, deployment, *port)).encode()).hexdigest()

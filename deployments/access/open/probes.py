@@ -64,12 +64,15 @@ class Probes:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    def http_ports(self, allocations: Iterable[Allocation]) -> dict[str, list[int]]:
-        """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others."""
+    def http_ports(self, allocations: Iterable[Allocation], *, asleep: bool = False) -> dict[str, list[int]]:
+        """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others.
+
+        Nobody can ask allocations that are `asleep`, so all their ports count that may speak it.
+        """
         rows = [
             row
             for row in allocations
-            if row.status == Allocation.Status.RUNNING and row.type == AllocationType.SERVICE
+            if (asleep or row.status == Allocation.Status.RUNNING) and row.type == AllocationType.SERVICE
         ]
         ports = {
             f"probe:{row.pk}:{row.execution_id}:{port}": (row, port)
@@ -80,7 +83,7 @@ class Probes:
         known = cache.get_many(ports) if ports else {}
         found: dict[str, list[int]] = {row.pk: [] for row in rows}
         for key, (row, port) in ports.items():
-            if known.get(key) is True:
+            if asleep or known.get(key) is True:
                 found[row.pk].append(port)
             elif key not in known and cache.add(key, ASKING, ASKING_S):
                 asyncio.run_coroutine_threadsafe(_ask(key, row, port), self._running_loop())

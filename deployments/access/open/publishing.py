@@ -88,7 +88,9 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
             )
         else:
             WebAddress.objects.filter(pk=address.pk).update(deployment=new)
-            words = public_words(address.allocation, address.port, address.link_ends_at)
+            words = public_words(
+                address.allocation, address.port, address.link_ends_at, on_demand=ensemble.on_demand
+            )
             record(new, EventKind.NOTICE, f"public, as the former version was: {words}", public=True)
 
 

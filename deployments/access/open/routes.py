@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import dataclass, field
+from datetime import timedelta
 
 from django.db.models import Exists, OuterRef, Q
+from django.utils import timezone
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, sleep_after_s
 from deployments.models import DOCUMENTS, Allocation, Deployment, Part
 from deployments.rules import states
 from deployments.rules.states import Desired, HealthState
@@ -34,12 +37,17 @@ class Copy:
 class Route:
     """The copies that take connections: those that are ready, and without any, those that run.
 
-    `changing`: an instance is being replaced, so it pays to wait. `why` says why there are no copies.
+    `changing`: an instance is being replaced, or the deployment is `asleep` or `waking`, so it pays to wait.
+    `why` says why there are no copies. A replaced instance may take `drain_s` for its last answers.
     """
 
     copies: tuple[Copy, ...] = ()
     changing: bool = False
     why: str = ""
+    asleep: bool = False
+    waking: bool = False
+    queued: bool = False
+    drain_s: float = 0.0
 
     def refusal(self) -> Refusal:
         """Return the refusal for a route without copies."""
@@ -51,27 +59,57 @@ def route_of(deployment_id: str, name: str) -> Route:
     deployment = Deployment.objects.defer(*DOCUMENTS).filter(pk=deployment_id).first()
     if deployment is None:
         return Route(why="the deployment no longer exists")
+    if deployment.asleep_at is not None and not deployment.site:
+        queued = deployment.queued_at is not None
+        return Route(changing=True, asleep=deployment.sleeping, waking=True, queued=queued)
     lost = Part.objects.filter(deployment=deployment, site=OuterRef("node__site"), lost_at__isnull=False)
     instances = deployment.instances.filter(named(deployment, name))
     rows = list(
         instances.filter(Q(current=True) | ~Q(status__in=states.ALLOCATION_TERMINAL))
         .annotate(lost=Q(Exists(lost)) | Q(node__lost_at__isnull=False), far=~Q(node=local_ids()[0]))
         .order_by("name")
-        .only("name", "ensemble_node", "execution_id", "current", "desired", "status", "health", "up_at")
+        .only(
+            "name",
+            "ensemble_node",
+            "version",
+            "execution_id",
+            "current",
+            "desired",
+            "status",
+            "health",
+            "up_at",
+        )
+    )
+    updating = deployment.update_id is not None or deployment.status == states.UPDATING
+    waking = _wakes(deployment) and any(row.desired != Desired.STOP for row in rows)
+    changing = waking or (
+        not deployment.stopping and any(_in_transit(row, updating=updating) for row in rows)
     )
     running = [
         Copy(row.pk, row.execution_id, row.name, _works(row) and not row.lost, row.far)
         for row in rows
-        if row.current and row.status == Allocation.Status.RUNNING and row.desired not in _LEAVING
+        if row.current
+        and row.status == Allocation.Status.RUNNING
+        and row.desired not in _LEAVING
+        # A server that loads its model would answer with an error.
+        and not (changing and row.health == HealthState.STARTING)
     ]
     copies = [copy for copy in running if copy.ready] or running
-    updating = deployment.update_id is not None or deployment.status == states.UPDATING
-    changing = not deployment.stopping and any(_in_transit(row, updating=updating) for row in rows)
     first = next((row for row in rows if row.current), None)
     if first is None:
         return Route((), changing, f"{deployment.name} has no copy of {name}")
     doing = "stopping" if first.status == Allocation.Status.RUNNING else first.status
-    return Route(tuple(copies), changing, "" if copies else f"allocation {first} is {doing}")
+    why = "" if copies else f"allocation {first} is {doing}"
+    spec = ensemble_in(first.version_id).allocations.get(first.name)
+    return Route(tuple(copies), changing, why, waking=waking, drain_s=spec.drain_s if spec else 0.0)
+
+
+def _wakes(deployment: Deployment) -> bool:
+    """Say whether a deployment that may sleep is starting. Without a health check, it runs before its port is open."""
+    if deployment.stopping or deployment.completed_at or not sleep_after_s(deployment):
+        return False
+    lately = timezone.now() - timedelta(seconds=NUMBERS.allocation_any_port_s)
+    return deployment.running_at is None or deployment.running_at > lately
 
 
 def _works(row: Allocation) -> bool:
@@ -88,7 +126,7 @@ def _in_transit(row: Allocation, *, updating: bool) -> bool:
 
 def named(deployment: Deployment, name: str) -> Q:
     """Return the condition for the instances of a service. Copies that the wanted version drops get nothing new."""
-    specs = ensemble_in(deployment.version_id).allocations.values()
+    specs = ensemble_now(deployment).allocations.values()
     copies = [spec.name for spec in specs if spec.service == name]
     return Q(name__in=copies) if copies else Q(name=name) | Q(spec__copy_of=name)
 
@@ -106,7 +144,7 @@ def allocation_meant(deployment: Deployment, name: str) -> tuple[Allocation, str
 
     An empty name means the only service.
     """
-    services = services_of(ensemble_in(deployment.version_id))
+    services = services_of(ensemble_now(deployment))
     service = name.rpartition(".")[2] if name or len(services) > 1 else next(iter(services), "")
     if any(spec.copy_of for spec in services.get(service, ())):
         rows = deployment.allocations.filter(named(deployment, service))

@@ -12,7 +12,11 @@ from typing import Final, NamedTuple
 from capabilities.rules.refusal import Refusal
 
 PUBLISH: Final = "/dms/node/deployment/publish"
-# A program sends a service token in this header. Its first characters name it in lists.
+VISITORS_COST: Final = "any visitor can wake it or make it grow, at its owner's cost"
+# The codes of refusals: a use would wake the deployment, or has done so.
+SLEEPING, WAKING = "sleeping", "waking"
+# A program sends a service token as a Bearer token, or in this header. Its first characters name it in lists.
+TOKEN_PREFIX: Final = "dms_"  # noqa: S105 - every token begins so
 TOKEN_HEADER: Final = "X-DMS-Token"  # noqa: S105 - the name of a header
 TOKEN_KEY_LENGTH: Final = 12
 # The first release that lets other sites connect to ports.
@@ -31,7 +35,7 @@ CLAIMS_MAX: Final = 16
 _CLAIM: Final = re.compile(r"([a-z0-9-]{1,63})=([\w.-]{1,63}):([1-9][0-9]{0,4})")
 
 
-class ServicePort(NamedTuple):
+class WebPort(NamedTuple):
     """A port inside a service."""
 
     service: str
@@ -45,16 +49,16 @@ class Claim(NamedTuple):
     url: str
 
 
-def claims_written(claims: Mapping[ServicePort, Claim]) -> dict[str, str]:
+def claims_written(claims: Mapping[WebPort, Claim]) -> dict[str, str]:
     """Return the `metadata` of an ensemble that relies on these addresses."""
     words = (f"{claim.name}={service}:{port}" for (service, port), claim in claims.items())
     return {CLAIMS: " ".join(words)} if claims else {}
 
 
-def claims_in(metadata: Mapping[str, str]) -> dict[ServicePort, str]:
+def claims_in(metadata: Mapping[str, str]) -> dict[WebPort, str]:
     """Return the names of the addresses on which an ensemble relies. `metadata` is free text: others do not count."""
     words = filter(None, map(_CLAIM.fullmatch, metadata.get(CLAIMS, "").split()[:CLAIMS_MAX]))
-    return {ServicePort(word[2], int(word[3])): word[1] for word in words}
+    return {WebPort(word[2], int(word[3])): word[1] for word in words}
 
 
 def names_for(deployment: str, allocation: str, port: int) -> list[str]:
@@ -69,14 +73,16 @@ def _label(text: str) -> str:
     return re.sub(r"[^a-z0-9]+", "-", plain).strip("-")[:LABEL_MAX].strip("-")
 
 
-def public_words(allocation: str, port: int, link_ends_at: datetime | None) -> str:
+def public_words(allocation: str, port: int, link_ends_at: datetime | None, *, on_demand: bool) -> str:
     """Return the sentence about a published port. Only a publication by link has an end."""
     who, until = (
         ("anybody with the link", f" until {link_ends_at:%Y-%m-%d %H:%M} UTC")
         if link_ends_at
         else ("everybody", "")
     )
-    return f"{who} can open port {port} of {allocation} without a login{until}"
+    return f"{who} can open port {port} of {allocation} without a login{until}" + (
+        f", and {VISITORS_COST}" if on_demand else ""
+    )
 
 
 def secret_digest(secret: str) -> str:

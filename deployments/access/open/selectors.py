@@ -30,16 +30,25 @@ class Publication:
     name: str
     domain: str
     link_ends_at: datetime | None
+    on_demand: bool
 
     @classmethod
     def at(cls, row: WebAddress) -> Publication:
         """Return the publication at an address."""
-        return cls(row.allocation, row.port, row.access, row.name, row.domain or "", row.link_ends_at)
+        return cls(
+            row.allocation,
+            row.port,
+            row.access,
+            row.name,
+            row.domain or "",
+            row.link_ends_at,
+            bool(row.deployment and row.deployment.on_demand),
+        )
 
     @property
     def words(self) -> str:
         """The sentence that people see about it."""
-        return public_words(self.allocation, self.port, self.link_ends_at)
+        return public_words(self.allocation, self.port, self.link_ends_at, on_demand=self.on_demand)
 
     def document(self) -> PublicPort:
         """Return it as a JSON object."""

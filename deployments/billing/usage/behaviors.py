@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from deployments.billing.usage.rules import Amounts, By, Line, Period
-from deployments.billing.usage.selectors import usage_of
+from deployments.billing.usage.selectors import freed_by_sleep, usage_of
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.selectors import node_named
@@ -55,6 +55,9 @@ class UsageListResponse(Message):
     lines: list[UsageLine] = Field(alias="Lines")
     total: int = Field(alias="Total", description="Number of lines without the limit.")
     sum: UsageFigures = Field(alias="Sum")
+    freed: UsageFigures = Field(
+        alias="Freed", description="The room that sleeping deployments would have held."
+    )
 
 
 @behavior("/dms/node/usage/list", request=UsageListRequest, response=UsageListResponse)
@@ -66,6 +69,7 @@ def usage_list(call: Call, request: UsageListRequest) -> UsageListResponse:
         lines=[_line(line) for line in lines[request.offset : request.offset + request.limit]],
         total=len(lines),
         sum=UsageFigures(**sum((line.amounts for line in lines), Amounts()).figures()),
+        freed=UsageFigures(**freed_by_sleep(call.invoker, request.period, call.now, node=node).figures()),
     )
 
 

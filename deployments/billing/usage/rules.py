@@ -118,6 +118,16 @@ def shown(name: str, value: float, *, now: bool) -> str:
     return f"{number} {unit}{'' if number == '1' else 's'}"
 
 
+def freed_words(figures: Mapping[str, float], *, now: bool) -> str:
+    """Return the sentence about what sleep has freed; empty if that is nothing."""
+    held = [
+        shown(name, figures[name], now=now)
+        for name in ("gpus_held", "cores_held", "memory_held")
+        if figures[name]
+    ]
+    return f"Sleep {'frees' if now else 'has freed'} {', '.join(held)}." if held else ""
+
+
 AMOUNTS: Final = tuple(one.name for one in fields(Amounts))
 
 

@@ -27,9 +27,10 @@ from deployments.billing.usage.rules import (
 )
 from deployments.billing.usage.services import usage_uncounted
 from deployments.lifecycle.allocation.selectors import current
-from deployments.models import DOCUMENTS, Allocation, UsageHour
+from deployments.models import DOCUMENTS, Allocation, Sleep, UsageHour
 from deployments.rules.hours import HOUR, hour_of
 from deployments.selectors import allocations_visible_to, visible_to
+from node.machine.rules.resources import Resources
 from node.models import Node
 from node.selectors import host_node
 
@@ -82,6 +83,17 @@ def usage_of(
     else:
         lines = [Line(*named, sums[key], course=courses[key]) for key, named in _named(by, last).items()]
     return sorted(lines, key=lambda line: (-line.amounts.cpu_ms, line.name))
+
+
+def freed_by_sleep(identity: Identity, period: Period, now: datetime, *, node: Node | None = None) -> Amounts:
+    """Return what sleeping deployments would have held, as far as `identity` may see their usage."""
+    start = now if period is Period.NOW else now - LENGTHS[period]
+    rows = Sleep.objects.filter(Q(ended_at=None) | Q(ended_at__gt=start), _mine(identity) or Q())
+    freed = Amounts()
+    for row in (rows.filter(node=node) if node else rows).iterator():
+        slept = HOUR if period is Period.NOW else (row.ended_at or now) - max(row.began_at, start)
+        freed += amounts(slept.total_seconds(), Resources.parse(row.resources), Measured(0, 0, 0))
+    return freed
 
 
 def _sites(owners: Collection[int]) -> dict[int, int]:

@@ -21,8 +21,8 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from deployments.billing.usage import charts
-from deployments.billing.usage.rules import Amounts, By, Line, Period, shown, steps_of
-from deployments.billing.usage.selectors import usage_of
+from deployments.billing.usage.rules import Amounts, By, Line, Period, freed_words, shown, steps_of
+from deployments.billing.usage.selectors import freed_by_sleep, usage_of
 from deployments.selectors import deployment_get
 from node.actors import invocation
 from node.models import Node
@@ -103,6 +103,7 @@ def usage(request: HttpRequest) -> HttpResponse:
         "by": by,
         "groups": GROUPS,
         "node": node,
+        "freed": freed_words(freed_by_sleep(identity, period, moment, node=node).figures(), now=now),
         "may_stop": by is By.DEPLOYMENT and now and invocation.may(identity, SHUTDOWN),
         "totals": [_total(lines, one, now=now) for one in resources.values()],
     }

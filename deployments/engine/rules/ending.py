@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
+from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Uncommitted, Unplaced
@@ -19,6 +20,8 @@ from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.reasons import not_placed, too_late
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
 from node.pages.rules.formats import span
+
+ASLEEP: Final = "the deployment sleeps"
 
 
 def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -91,7 +94,9 @@ def _broken(facts: Facts) -> Fail | None:
     # An instance that a site has lost or ended is placed again, but only a few times if sites keep ending it.
     spent = facts.setbacks >= NUMBERS.rounds_ended_there_max
     if own := [one for one in failed if not may_move(one) or (spent and one.cause in ENDED_THERE)]:
-        return Fail(wording.failure(own[0]), wording.failure_lines(facts, failed))
+        # Somebody else may take the room between a site's bid for a waking instance and its start.
+        sleeps_on = facts.may_sleep and all(one.cause == Cause.REFUSED and not one.leased for one in own)
+        return Fail(wording.failure(own[0]), wording.failure_lines(facts, failed), sleeps_on=sleeps_on)
     awaited_ones = (one for one in facts.instances if one.awaited_to_end and not (one.retired or one.active))
     if cut := [one for one in awaited_ones if one.status is AllocationStatus.TERMINATED]:
         text = f"{cut[0]} was stopped, but others wait for it to complete"
@@ -113,7 +118,7 @@ def _unplaced(facts: Facts, now: datetime) -> Fail | None:
 
 def stop(facts: Facts, now: datetime) -> Iterator[Action]:
     """Stop every instance."""
-    why = facts.failure or "the deployment is shut down"
+    why = ASLEEP if facts.asleep else facts.failure or "the deployment is shut down"
     wanted = [one for one in facts.instances if one.active or (one.desired in WANTED and not one.current)]
     # A provider keeps each instance, because it reports on them.
     held = [one for one in facts.instances if one.desired is Desired.HOLD and facts.job is None]

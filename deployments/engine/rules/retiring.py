@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
-from deployments.engine.facts import Facts
+from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.plan import Action, Drop, Explain, Retire
 from deployments.engine.rules import earlier_releases, turns, wording
 from deployments.engine.rules.groups import given_up, grouped
@@ -103,6 +103,14 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
         return earlier_releases.not_resumable(facts, one)
 
     yield from (Retire(text, instances) for text, instances in grouped(resuming, why).items() if text)
+
+
+def crowded_out(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire the waking instances whose machine does not bid, if their owner lets them have another one."""
+    nodes = facts.bidding.nodes if isinstance(facts.bidding, Unplaced) else ()
+    if leaving := tuple(instance for instance in facts.waking if instance.node in nodes and instance.fenced):
+        yield Retire("its machine has no room for it", leaving)
+        yield Explain("asking other machines")
 
 
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:

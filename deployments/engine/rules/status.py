@@ -87,7 +87,7 @@ def _placing(facts: Facts) -> Standing | None:
     unsure = committing(facts)
     if not (facts.missing or held or unsure):
         return None
-    earlier = (one for one in facts.instances if one.desired is Desired.RUN and not unsure)
+    earlier = (one for one in facts.instances if one.desired is Desired.RUN and not (unsure or facts.asleep))
     if not facts.launching or any(one.active or facts.job is None for one in earlier):
         nodes = dict.fromkeys((*facts.nodes_of(facts.missing), *(one.node for one in held)))
         return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
@@ -95,7 +95,9 @@ def _placing(facts: Facts) -> Standing | None:
         return None  # its instances have stood by, so it does not go back to Committing
     won = facts.bidding.machines.values() if isinstance(facts.bidding, Won) else ()
     if facts.status is Status.PROVISIONING or not (won or held or unsure):
-        return Standing(Status.PREPARING, facts.reason or "asking for bids again")
+        return Standing(
+            Status.PREPARING, facts.reason or ("waking" if facts.asleep else "asking for bids again")
+        )
     machines = {one.name for one in won} or {one.machine.name for one in facts.live}
     waits = facts.unlinked and f"waiting for the private network: {facts.unlinked}"
     return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", waits, ())

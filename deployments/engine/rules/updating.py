@@ -87,7 +87,8 @@ def _deadline(facts: Facts, update: Update, now: datetime) -> datetime:
         if one.up and one.up_at is not None:
             policy = facts.policy(one.name)
             moments.append(one.up_at + timedelta(seconds=max(policy.delay_s, policy.monitor_s)))
-    return max(moments) + timedelta(seconds=update.patience_s)
+    drain_s = max((wanted.spec.drain_s for wanted in update.other.values()), default=0.0)
+    return max(moments) + timedelta(seconds=update.patience_s + drain_s)
 
 
 def _give_up(

@@ -17,7 +17,7 @@ from deployments.engine.plan import OnUpdate
 from deployments.engine.update import course
 from deployments.engine.update.moves import is_lost
 from deployments.engine.wishes import deployment_start, refuse_job
-from deployments.lifecycle.version.selectors import ensemble_in, has_run
+from deployments.lifecycle.version.selectors import copies_placed, ensemble_in, has_run
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -51,13 +51,16 @@ def change_to(
         # One that has failed keeps saying so.
         ending = GOING_BACK.get(UpdateState(before.state), UpdateState.SUPERSEDED)
         course.turn(deployment, OnUpdate(before.reason, ending), now)
+    if ensemble_in(version.pk).autoscaled:
+        # Running copies stay until the load says otherwise. One that still seeks a place would fail the update.
+        deployment.copies = copies_placed(deployment)
     course.want(deployment, version, now)
     text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
     record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
     ended = deployment.status in states.TERMINAL
     if (
         not ended
-        and not deployment.running_at
+        and not (deployment.running_at or deployment.asleep_at)
         and deployment.allocations.filter(desired=Desired.RUN).exists()
     ):
         deployment.running_at = now  # the launch is over: an update takes care of what has begun to run

@@ -5,6 +5,7 @@ The caller holds the lock of the deployment's row.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
 
 from django.db.models import QuerySet
@@ -15,7 +16,7 @@ from deployments.access.open.publishing import publications_follow
 from deployments.engine import plan
 from deployments.engine.subjects import Update
 from deployments.engine.update import moves
-from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, wanted_now
 from deployments.lifecycle.version.services import version_want
 from deployments.models import Deployment, Version
 from deployments.placement.bids.services.bidding import demand_of
@@ -54,7 +55,7 @@ def update_of(deployment: Deployment) -> Update | None:
     return Update(
         number=row.version.number,
         previous=row.previous.number,
-        other=wanted_in(row.version_id if state in GOING_BACK else row.previous_id),
+        other=wanted_now(deployment, row.version_id if state in GOING_BACK else row.previous_id),
         state=state,
         round=row.round,
         canary=row.canary,
@@ -160,8 +161,16 @@ def want(deployment: Deployment, version: Version, now: datetime) -> None:
     version_want(deployment, version)
     ensemble = ensemble_in(version.pk)
     deployment.metadata, deployment.only_tasks = dict(ensemble.metadata), ensemble.only_tasks
-    deployment.demand = demand_of(ensemble).document()
-    deployment.save(update_fields=["metadata", "only_tasks", "demand"])
+    deployment.on_demand = ensemble.on_demand
+    deployment.save(update_fields=["metadata", "only_tasks", "on_demand"])
+    want_copies(deployment, deployment.copies, now)
+
+
+def want_copies(deployment: Deployment, counts: Mapping[str, int] | None, now: datetime) -> None:
+    """Wish so many copies of the services with `autoscale`. Those that are not named get their fewest."""
+    deployment.copies = counts
+    deployment.demand = demand_of(ensemble_now(deployment)).document()
+    deployment.save(update_fields=["copies", "demand"])
     _end_rounds(deployment, now)
 
 

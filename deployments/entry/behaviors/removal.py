@@ -179,7 +179,7 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
             hint="leave AllOwners out to delete your own",
         )
     rows = visible_to(call.invoker).filter(status__in=states.TERMINAL).exclude(kept_by_arrays())
-    rows = rows.exclude(hours__resting=True)  # it starts again with its hours
+    rows = rows.exclude(hours__resting=True).filter(asleep_at=None)  # these start again by themselves
     if not request.all_owners:
         rows = rows.filter(owner=call.invoker)
     if request.before:

@@ -96,7 +96,7 @@ def _circle(names: Sequence[str]) -> Refusal:
 
 def has_ended(work: Chained) -> bool:
     """Say whether a deployment or an array has ended, in whatever way."""
-    return work.ended if isinstance(work, Array) else work.status in TERMINAL
+    return work.ended if isinstance(work, Array) else work.status in TERMINAL and not work.sleeping
 
 
 def demand_possible(owner: Identity, wait: Wait, before: Chained) -> None:

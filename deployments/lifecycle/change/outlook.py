@@ -29,6 +29,7 @@ from deployments.placement.price.services import (
 from deployments.placement.quota.services import quota_reasons
 from deployments.rules import states
 from deployments.rules.reasons import Line, line
+from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.places import names_mounted
 from node.capability.rules.money import Total, money_or_none
@@ -65,7 +66,8 @@ def outlook_of_first(owner: Identity, node: Node, given: Given, name: str, machi
 
 def outlook_of(change: Change) -> Outlook:
     """Return the outlook of a change. It asks for bids, which bind nobody."""
-    deployment, ensemble, found = change.deployment, change.ensemble, change.difference
+    deployment, found = change.deployment, change.difference
+    ensemble = with_copies(change.ensemble, deployment.copies)
     ended, before = deployment.status in states.TERMINAL, total_of(deployment)
     lent = deployment.allocations.filter(node__site__gt="").exists()
     if not (found or ended):
@@ -102,7 +104,7 @@ def outlook_of(change: Change) -> Outlook:
     limit = limit_of(change.author)
     asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
-    found = with_gaps(found, ensemble, gaps) if running else found
+    found = with_gaps(found, change.ensemble, gaps) if running else found
     return Outlook(found, fits, tuple(reasons), before, after, ask, consent, lent)
 
 

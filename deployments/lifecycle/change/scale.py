@@ -45,6 +45,9 @@ def scaled(
     values: dict[Path, int | bool] = {}
     for name, count in replicas.items():
         spec = _service(deployment, written, name)
+        if spec.autoscale:
+            hint = f"change `min` and `max` of its `autoscale`, and use {DMS} apply"
+            raise Refusal("not_scalable", f"the copies of {name} follow its load", status=409, hint=hint)
         for member, value in (("replicas", count), ("spread", spread)):
             if value not in (None, getattr(spec, member)):
                 values[(*root, "allocations", spec.name, member)] = value

@@ -138,8 +138,8 @@ def change_apply(
             return None
         if base is not None and base != deployment.version.number:
             raise _conflict(deployment, base)
-        grown = excess(sum_of(demand_of(ensemble).parts), sum_of(demand_in(deployment).parts))
         work = gate.Work.of(deployment, ensemble)
+        grown = excess(sum_of(demand_of(work.ensemble).parts), sum_of(demand_in(deployment).parts))
         gate.admit(work, now, predecessors=replaced_by(deployment), charged=grown != Resources())
         version = version_next(
             deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores

@@ -84,7 +84,7 @@ def _of_run(line: DeploymentEvent) -> Told | None:
 
 def _end(line: DeploymentEvent) -> Told | None:
     deployment = line.deployment
-    if deployment.completed_at is None:
+    if deployment.completed_at is None or (deployment.sleeping and not deployment.failure):
         return None
     asked = _asked_for_end(deployment)
     if asked is not None and asked.actor == deployment.owner.did:

@@ -11,6 +11,7 @@ from deployments import gate
 from deployments.given import read_given
 from deployments.lifecycle.run.rules import Command
 from deployments.lifecycle.run.services import machines_beside, one_off_given
+from deployments.lifecycle.sleep.services import demand_awake
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.messages import MACHINES_SAYS
 from deployments.models import Deployment
@@ -85,6 +86,8 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         stdin=request.stdin,
         tty=request.tty,
     )
+    if deployment is not None and not request.no_dependencies:
+        demand_awake(deployment, call.invoker.name)
     given = one_off_given(
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )

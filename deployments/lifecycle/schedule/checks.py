@@ -13,6 +13,7 @@ from deployments.lifecycle.run.services import machines_beside, one_off_given
 from deployments.lifecycle.schedule.messages import OneOff
 from deployments.lifecycle.schedule.rules import hangs, price_fault
 from deployments.lifecycle.schedule.selectors import running_of
+from deployments.lifecycle.sleep.services import demand_awake
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Deployment, Schedule
 from deployments.placement.consent.rules import Machines
@@ -55,6 +56,8 @@ def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:
         words=asked.command, entrypoint=asked.entrypoint, environment=asked.environment, results=asked.results
     )
     needs = dependencies and not asked.no_dependencies
+    if needs and beside is not None:
+        demand_awake(beside, f"the schedule {schedule.name}")
     given = one_off_given(owner, beside, ensemble, asked.service, command, dependencies=needs)
     return Work(given, machines if machines is Machines.OWN or beside is None else machines_beside(beside))
 

@@ -50,10 +50,10 @@ def hours_keep(key: str, service_id: str, now: datetime) -> None:
 
 def _close(schedule: Schedule, service: Deployment, now: datetime) -> bool:
     """Stop the service; return False if that has to wait for a new version."""
-    if service.stopping or service.status in states.TERMINAL:
+    if not service.sleeping and (service.stopping or service.status in states.TERMINAL):
         return True
     updating = service.update is not None and service.update.state not in AWAIT_A_PERSON
-    if service.queued_at is None and (
+    if not (service.queued_at or service.sleeping) and (
         updating or service.running_at is None or now < service.running_at + TRIAL
     ):
         return False

@@ -15,6 +15,7 @@ from django.db.models import Q
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.open.rules import WAKING
 from deployments.access.sharing.teams import demand_rights
 from deployments.given import Given
 from deployments.lifecycle.schedule import checks, rules
@@ -93,7 +94,9 @@ def run_start(key: str, now: datetime) -> None:
             _submit(schedule, run, work, now)
     except Refusal as refusal:
         with transaction.atomic():
-            if unchanged.update(state=RunState.REFUSED, reason=refusal.told):
+            if refusal.code == WAKING:
+                unchanged.update(reason=refusal.detail)
+            elif unchanged.update(state=RunState.REFUSED, reason=refusal.told):
                 checks.refusal_tell(schedule, refusal)
     checks.schedule_announce(schedule)
 

@@ -37,7 +37,7 @@ def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
 
 def schedules_listed_for(identity: Identity) -> QuerySet[Schedule]:
     """Return those that lists show, without their long columns. Hours that will start nothing are left out."""
-    over = Q(service__status__in=states.TERMINAL, resting=False)
+    over = Q(service__status__in=states.TERMINAL, service__asleep_at=None, resting=False)
     return schedules_visible_to(identity).exclude(over).defer("source", "ensemble", "one_off")
 
 

@@ -14,6 +14,7 @@ from deployments.models import Allocation, Deployment, Update, Version
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, Status, UpdateState
 from deployments.rules.versions import Wanted, only, outline
+from deployments.spec.ensemble.copies import in_order, services_of, with_copies
 from deployments.spec.ensemble.document import ensemble_of
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 
@@ -38,6 +39,35 @@ def readable(version_id: UUID) -> Ensemble | None:
 def wanted_in(version_id: UUID) -> Mapping[str, Wanted]:
     """Return the allocations of a version, by name."""
     return outline(ensemble_in(version_id))
+
+
+def ensemble_now(deployment: Deployment) -> Ensemble:
+    """Return the wanted version of a deployment with only the copies that its load asks for."""
+    ensemble = ensemble_in(deployment.version_id)
+    return with_copies(ensemble, deployment.copies) if ensemble.autoscaled else ensemble
+
+
+def wanted_now(deployment: Deployment, version_id: UUID | None = None) -> Mapping[str, Wanted]:
+    """Return the allocations of `ensemble_now`, or those that the deployment would have in another version."""
+    ensemble = ensemble_in(version_id := version_id or deployment.version_id)
+    return outline(with_copies(ensemble, deployment.copies)) if ensemble.autoscaled else wanted_in(version_id)
+
+
+def sleep_after_s(deployment: Deployment) -> float:
+    """Return the time without use after which a deployment sleeps, 0 for never. Runs of a series never do."""
+    ensemble = readable(deployment.version_id) if deployment.on_demand and not deployment.series else None
+    return ensemble.sleep_after_s if ensemble else 0.0
+
+
+def copies_placed(deployment: Deployment) -> dict[str, int]:
+    """Return for each service the number of the last wanted copy that has an instance."""
+    names = set(deployment.instances.exclude(desired=Desired.RETIRE).values_list("name", flat=True))
+    return {
+        service: max(
+            (number for number, spec in enumerate(in_order(copies), 1) if spec.name in names), default=0
+        )
+        for service, copies in services_of(ensemble_now(deployment)).items()
+    }
 
 
 def ensembles_of(rows: Iterable[Allocation]) -> list[Ensemble]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from deployments.lifecycle.change.selectors import Entry, entries_of, listed
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import wanted_in, wanted_now
 from deployments.models import Allocation, Deployment, Update
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
 
@@ -94,9 +94,9 @@ def progress_of(deployment: Deployment, update: Update, rows: list[Allocation]) 
     [entry] = entries_of(listed(deployment.versions.filter(pk=update.version_id)))
     if not under_way:
         return Progress(entry, False, [])
-    wanted = wanted_in(deployment.version_id)
-    other = wanted_in(
-        update.version_id if deployment.version_id == update.previous_id else update.previous_id
+    wanted = wanted_now(deployment)
+    other = wanted_now(
+        deployment, update.version_id if deployment.version_id == update.previous_id else update.previous_id
     )
     live = [row for row in rows if row.desired != Desired.RETIRE and (row.current or not row.spare)]
     turns = []

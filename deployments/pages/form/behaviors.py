@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from django.conf import settings
 from pydantic import Field
 
@@ -68,6 +70,9 @@ class FillRequest(Message):
         alias="Update",
         description="The other fields keep the values of the caller's deployment of the same name.",
     )
+    sleep_after: str = Field(
+        "", alias="SleepAfter", max_length=20, description="A time such as 30m, or never."
+    )
 
 
 class FillResponse(Message):
@@ -107,6 +112,7 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
     draft = Draft(call.invoker, template, template.defaults | request.values)
     if request.update:
         draft = _as_deployed(draft).changed(request.values)
+    draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after)
     return FillResponse(
         ensemble=draft.ensemble(),
         addresses=list(draft.filled.urls),

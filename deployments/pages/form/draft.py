@@ -5,6 +5,7 @@ A request from the fields has no text. The server writes it, so no script stands
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
@@ -18,6 +19,7 @@ from deployments.access.open.claims import addresses_foreseen
 from deployments.pages.editor import converted, site_numbers
 from deployments.pages.form import rules
 from deployments.spec.ensemble import parse
+from deployments.spec.ensemble.model import SLEEP_AFTER
 from deployments.spec.ensemble.text.editing import data_of, top_of, with_values
 from deployments.spec.template.compose.filling import Filled, Verdict, filled, verdict_of
 from deployments.spec.template.library import FIRST, OWN, template_named, templates
@@ -25,6 +27,8 @@ from deployments.spec.template.origin import origin_line, origin_of
 from deployments.spec.template.rules import FOLDER, Kind, Template, fill, read
 
 PREFIX = "field-"
+# `Draft.ensemble` adds this to the text of a template.
+SLEEP_LINE = re.compile(rf'^{SLEEP_AFTER}: "?([\w.]+)"?\r?\n', re.MULTILINE)
 FORM, TEXT = "form", "text"
 
 
@@ -52,6 +56,7 @@ class Draft:
     secrets: tuple[str, ...] = ()
     text: str | None = None
     machine: str = ""
+    sleep_after: str = ""
 
     @property
     def mode(self) -> str:
@@ -93,12 +98,16 @@ class Draft:
         return Filled(fill(self.template, values))
 
     def ensemble(self) -> str:
-        """Return the source as an ensemble, on the chosen machine. Raise Refusal."""
+        """Return the source as an ensemble, with the chosen machine and idle time. Raise Refusal."""
         text = converted(self.source())
-        if self.text is None or not self.machine or (written := parse(text).written) is None:
+        pins = self.text is not None and self.machine
+        if not (pins or self.sleep_after) or (written := parse(text).written) is None:
             return text
         root, _ = top_of(data_of(text))
-        return with_values(text, {(*root, "nodes", name, "peer"): self.machine for name in written.nodes})
+        peers = {(*root, "nodes", name, "peer"): self.machine for name in written.nodes if pins}
+        return with_values(
+            text, peers | ({(*root, SLEEP_AFTER): self.sleep_after} if self.sleep_after else {})
+        )
 
     def on(self, peer_id: str) -> Draft:
         """Return the draft for one machine."""
@@ -147,11 +156,14 @@ def renewed(owner: Identity, text: str) -> Draft | None:
     if (origin := origin_of(owner.did, text)) is None or (template := named(origin.template)) is None:
         return None
     values = {name: origin.values.get(name, default) for name, default in template.defaults.items()}
-    return _with_values(owner, template, values)
+    line = SLEEP_LINE.search(text)
+    return replace(_with_values(owner, template, values), sleep_after=line[1] if line else "")
 
 
 def in_fields(owner: Identity, text: str, first: str = "") -> Draft | None:
     """Return the fields that yield this text; None if no template has such. The template `first` is preferred."""
+    if (line := SLEEP_LINE.search(text)) and (rest := in_fields(owner, SLEEP_LINE.sub("", text), first)):
+        return replace(rest, sleep_after=line[1])
     if draft := renewed(owner, text):
         return draft if not draft.fault and draft.source().splitlines() == text.splitlines() else None
     for template in sorted(offered().values(), key=lambda one: one.name != first):
@@ -163,11 +175,11 @@ def in_fields(owner: Identity, text: str, first: str = "") -> Draft | None:
 def posted(owner: Identity, data: QueryDict) -> Draft:
     """Return the draft in a request of the page. Raise Refusal if its fields belong to a template that is gone."""
     name, text = data.get("template", ""), None if data.get("mode") == FORM else data.get("source", "")
-    template = named(name)
+    template, machine, sleep_after = named(name), data.get("on", ""), data.get(SLEEP_AFTER, "").strip()
     if template is None:
         if text is None:
             raise Refusal("not_found", f"the site no longer has the template {name[:60]!r}", status=404)
-        return replace(begun(owner), text=text, machine=data.get("on", ""))
+        return replace(begun(owner), text=text, machine=machine, sleep_after=sleep_after)
     if text is None and data.get("commit", template.commit) != template.commit:
         raise Refusal(
             "conflict", f"the template {template.name} has just changed", status=409, hint="choose it again"
@@ -178,5 +190,5 @@ def posted(owner: Identity, data: QueryDict) -> Draft:
         values |= rules.amounts_in(template, size)
     secrets = tuple(dict.fromkeys(data.getlist("secret")))
     return Draft(
-        owner, template, values, size.key if size else rules.CUSTOM, secrets, text, data.get("on", "")
+        owner, template, values, size.key if size else rules.CUSTOM, secrets, text, machine, sleep_after
     )

@@ -125,10 +125,12 @@ def _begin(request: HttpRequest) -> HttpResponse:
         rows = (
             visible_to(identity)
             .filter(site="")
-            .only("version", "name", "owner", "status", "desired", "machines", "team")
+            .only("version", "name", "owner", "status", "desired", "asleep_at", "machines", "team")
         )
         row = get_object_or_404(rows, pk=again)
-        runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stopping
+        runs = row.owner_id == identity.pk and (
+            row.sleeping or (row.status in states.UNFINISHED and not row.stopping)
+        )
         newest = renewed(identity, row.source)
         fields = newest if "newest" in query else in_fields(identity, row.source)
         draft = (
@@ -185,7 +187,8 @@ def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
         fields = in_fields(draft.owner, draft.text, draft.template.name)
         if fields is None and draft.text.strip():
             return _shown(request, draft, apart=True)
-        draft = fields or begun(draft.owner, draft.template.name)
+        fields = fields or begun(draft.owner, draft.template.name)
+        draft = replace(fields, sleep_after=draft.sleep_after or fields.sleep_after)
     elif act == "discard-text":
         draft = replace(draft, text=None)
     elif act == "remove-folder":

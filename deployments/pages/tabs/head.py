@@ -201,7 +201,7 @@ class Head:
     def next_step(self) -> NextStep | None:
         """Open for a service, the results of a finished task, the remedy of a failure, Start after a stop."""
         it, page = self.deployment, self.page
-        if not page.deletable:
+        if not page.deletable or (it.sleeping and page.web_pages):
             return self._opening()
         offered: dict[str, NextStep] = {}
         if self.startable:

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.allocation.selectors import CURRENT_TURNS
-from deployments.lifecycle.version.selectors import readable
+from deployments.lifecycle.version.selectors import ensemble_now, readable
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
 from deployments.pages.rules.load import WINDOW_S, Load, Reading, load_of
@@ -20,7 +20,7 @@ from deployments.placement.price.services import prices_of
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.spec.ensemble.copies import services_of
-from deployments.spec.ensemble.model import AllocationSpec, ResourceSpec, VolumeSpec
+from deployments.spec.ensemble.model import AllocationSpec, AutoscaleSpec, ResourceSpec, VolumeSpec
 from deployments.spec.ensemble.workload.model import Workload
 from node.capability.rules.money import Money
 from node.machine.rules.resources import Resources
@@ -55,6 +55,7 @@ class ServiceCard:
     cores: Load
     memory: Load
     gpus: int
+    autoscale: AutoscaleSpec | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +70,18 @@ class Cost:
 def cards_of(page: DeploymentPage, *, measured: bool) -> list[ServiceCard]:
     """Return a card for each service and task, first those to open. Without `measured` they have only limits."""
     ensemble = readable(page.deployment.version_id)
-    specs = services_of(ensemble) if ensemble else {}
+    specs = services_of(ensemble_now(page.deployment)) if ensemble else {}
     service = {spec.name: name for name, listed in specs.items() for spec in listed}
     groups: dict[str, list[Allocation]] = {} if page.allocations else {name: [] for name in specs}
     for row in page.instances:
         groups.setdefault(service.get(row.name) or getattr(row, "copy_of", "") or row.name, []).append(row)
     running = [row.pk for row in page.allocations if row.status == Allocation.Status.RUNNING]
     samples = _samples(running[:MEASURED_MAX]) if measured and running else {}
-    cards = [_card(page, name, specs.get(name, ()), rows, samples) for name, rows in groups.items()]
+    autoscaled = ensemble.autoscaled if ensemble else {}
+    cards = [
+        _card(page, name, specs.get(name, ()), rows, samples, autoscaled.get(name))
+        for name, rows in groups.items()
+    ]
     return sorted(cards, key=lambda card: not card.ports)
 
 
@@ -96,6 +101,7 @@ def _card(
     specs: Sequence[AllocationSpec],
     instances: list[Allocation],
     samples: Mapping[str, Sequence[tuple[float, float | None, int]]],
+    autoscale: AutoscaleSpec | None,
 ) -> ServiceCard:
     copies = [row for row in instances if row.current]
     running = [row.pk for row in copies if row.status == Allocation.Status.RUNNING]
@@ -119,6 +125,7 @@ def _card(
         cores=load_of(cpu, sum(one.cpu_centicores for one in wanted), fresh_s),
         memory=load_of(ram, sum(one.ram_bytes for one in wanted), fresh_s),
         gpus=sum(len(one.gpus) for one in wanted),
+        autoscale=autoscale,
     )
 
 
@@ -167,6 +174,7 @@ def _look(event: DeploymentEvent) -> tuple[str, str]:
         EventKind.EXEC: ("terminal-2", "grey"),
         EventKind.PUBLISH: ("world", "grey"),
         EventKind.QUEUE: ("clock", "grey"),
+        EventKind.SCALE: ("copy-plus", "blue"),
         EventKind.SHUTDOWN: ("player-stop", "grey"),
         EventKind.START: ("player-play", "grey"),
     }

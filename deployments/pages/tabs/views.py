@@ -19,6 +19,7 @@ from deployments.access.browse.services import Browsed
 from deployments.access.browse.views import files_page
 from deployments.access.exec.rules import SSH_SUFFIX
 from deployments.access.exec.services import EXEC
+from deployments.access.open.traffic import traffic_of
 from deployments.lifecycle.allocation.requests import allocation_or_404
 from deployments.lifecycle.allocation.views import STATS, figures
 from deployments.lifecycle.hook.behaviors import hook_info
@@ -102,9 +103,10 @@ def logs(request: HttpRequest, pk: str) -> HttpResponse:
 @require_safe
 @login_required
 def usage(request: HttpRequest, pk: str) -> HttpResponse:
-    """Show what the copies use now, and charts of one of them."""
+    """Show what the copies use now, charts of one of them, and the requests of the services."""
     head = head_of(request, pk, "usage", STATS)
-    return show_tab(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS))
+    traffic = list(traffic_of(head.identity, head.deployment, timezone.now()).items())
+    return show_tab(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS), traffic=traffic)
 
 
 @require_safe

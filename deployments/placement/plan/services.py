@@ -58,6 +58,7 @@ from deployments.rules.machines import apart_warnings, can_connect, concluded
 from deployments.rules.names import name_of
 from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
+from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats import answers
@@ -295,6 +296,7 @@ def plan(
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
     config, _ = bound_runtime(owner, volumes_adopted(owner, with_datasets(owner, given.parsed.required())))
+    config = with_copies(config)
     called, demand = name_of(config, name), bidding.demand_of(config)
     before = list(namesakes(owner, called).values_list("pk", flat=True)) if replace_same else []
     deployment = Deployment(

@@ -12,7 +12,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.billing.cost.rules.tariff import hour_under
 from deployments.given import Given
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, Contract, Deployment, PriceLimit
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.placement.bids.rules.request import needed, needed_by_node
@@ -88,7 +88,7 @@ def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
 def total_of(deployment: Deployment) -> Total:
     """Return the sum for an hour of the bids on which a deployment runs; nothing for a job of another site."""
     try:
-        ensemble = ensemble_in(deployment.version_id)
+        ensemble = ensemble_now(deployment)
     except ValueError:
         return Total.of(())  # its owner must still see it, to stop it
     return Total.of(prices_of(deployment, ensemble).values())

@@ -15,7 +15,7 @@ from django.db.models.functions import RowNumber
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Part
 from deployments.placement.bids.rules.request import needed_by_node, price_of
 from deployments.placement.bids.rules.signed import Terms
@@ -166,7 +166,7 @@ def round_suffices(request: BidRequest, now: datetime) -> bool:
     """Return whether the bids so far suffice for a placement; False if edges have to be measured first."""
     if request.deployment is None:
         return False
-    ensemble = ensemble_in(request.deployment.version_id)
+    ensemble = ensemble_now(request.deployment)
     if measured_edges(ensemble):
         return False
     return matched(_problem(request, ensemble, offered_in(request, now))[-1]).complete

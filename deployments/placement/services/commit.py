@@ -15,7 +15,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.billing.cost.rules.tariff import Tariff, rates_in, tariff_of
 from deployments.lifecycle.rights.rules import Rights
 from deployments.lifecycle.rights.services import rights_placed
-from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, wanted_in
 from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment
 from deployments.placement.bids.rules.request import named_ports, needed, needed_by_node
 from deployments.placement.bids.rules.signed import Terms
@@ -115,7 +115,7 @@ def _priced(
         rates = rates_in(bid.price, bid.rates, needed_by_node(spec, ensemble))
         payment = contract.paper.terms.payment_details if contract else None
         # An update places only some allocations of an ensemble node.
-        shares = len(ensemble_in(deployment.version_id).nodes[node_name].allocations)
+        shares = len(ensemble_now(deployment).nodes[node_name].allocations)
         for name in spec.allocations:
             found[name] = (
                 contract,

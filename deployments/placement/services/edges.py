@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import BidRequest
 from deployments.placement.graph.rules import LinkMeasure
 from deployments.placement.matching import Links
@@ -47,7 +47,7 @@ def edges_measure(request: BidRequest) -> None:
     """
     if request.deployment is None:
         return
-    ensemble = ensemble_in(request.deployment.version_id)
+    ensemble = ensemble_now(request.deployment)
     if not measured_edges(ensemble):
         return
     until = timezone.now() + timedelta(seconds=NUMBERS.edge_window_s)

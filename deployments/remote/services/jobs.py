@@ -102,7 +102,7 @@ def leased_in(job_id: str | OuterRef) -> QuerySet[Allocation]:
 
 def job_end(deployment: Deployment, text: str) -> None:
     """Begin to end a job; do nothing if it is ending or has ended."""
-    if deployment.status not in states.TERMINAL:
+    if deployment.status not in states.TERMINAL and not deployment.stopping:
         stop_ask(deployment, text)
 
 

@@ -60,7 +60,9 @@ def job_reported(did: str, report: JobState, now: datetime) -> str:
         if part.state not in (Part.State.REVERTING, Part.State.ENDED, Part.State.REFUSED):
             ensemble_grant(did, deployment.pk)
         elif report.status not in states.TERMINAL:
-            return f"round {report.epoch} of {ensemble} is over"
+            # The part that is under way says which instances are retired, and only those finish their answers.
+            told_soon = part.state == Part.State.REVERTING and part.behind and not (part.whole or part.tries)
+            return "" if told_soon else f"round {report.epoch} of {ensemble} is over"
         elif part.state == Part.State.REVERTING:
             part_wake(part)  # only the answer to this site's message ends the part
     return ""

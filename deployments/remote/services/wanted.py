@@ -11,7 +11,8 @@ from datetime import datetime
 
 from capabilities.rules.version import reaches
 from deployments.access.subnet.orchestrator import plan_for
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.sleep.rules import SLEEP_SINCE
+from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import STOPPING, Allocation, Part
 from deployments.placement.services.commit import deadline_of
 from deployments.remote.messages import (
@@ -111,8 +112,13 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         lease_s=lease.seconds,
         person_name=_name_told(part) if held else None,
         network=plan_for(part),
+        asleep=True if part.deployment.asleep_at and reaches(_release(part), SLEEP_SINCE) else None,
     )
     return Due(PART, request, part.generation, held)
+
+
+def _release(part: Part) -> str:
+    return Peer.objects.filter(did=part.site).values_list("version", flat=True).first() or ""
 
 
 def _name_told(part: Part) -> str | None:
@@ -161,12 +167,12 @@ def _described(part: Part, rows: Sequence[Allocation], now: datetime) -> tuple[P
     """Return for whom a site runs these instances, and their part of the ensemble in the form for its release."""
     deployment = part.deployment
     common = PartOf(ensemble_id=deployment.pk, epoch=part.epoch)
-    ensemble = ensemble_in(deployment.version_id)
+    ensemble = ensemble_now(deployment)
     placed = sorted((row for row in rows if row.ensemble_node in ensemble.nodes), key=lambda row: row.round)
     nodes = {row.ensemble_node: row.node for row in placed}
     if not nodes:
         return common, None
-    release = Peer.objects.filter(did=part.site).values_list("version", flat=True).first() or ""
+    release = _release(part)
     stored, expected = as_stored(deployment, part_of(ensemble, nodes), nodes)
     common.name, common.deadline = deployment.name, deadline_of(deployment, now)
     if reaches(release, PEOPLE_SINCE):

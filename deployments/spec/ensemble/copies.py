@@ -53,6 +53,23 @@ def expanded(written: Ensemble) -> Ensemble:
     return _spread(ensemble, [copy.name for name in specs if specs[name].spread for copy in copies[name][1:]])
 
 
+def with_copies(ensemble: Ensemble, counts: Mapping[str, int] | None = None) -> Ensemble:
+    """Return the ensemble in which services with `autoscale` have fixed numbers of copies: these, or the fewest."""
+    if not (autoscaled := ensemble.autoscaled):
+        return ensemble
+    services, copies = services_of(ensemble), dict[str, list[AllocationSpec]]()
+    for service, autoscale in autoscaled.items():
+        wanted = autoscale.bounded((counts or {}).get(service, 0))
+        for index, spec in enumerate(in_order(services[service])):
+            copies[spec.name] = [replace(spec, autoscale=None)] if index < wanted else []
+    return _with(ensemble, copies)
+
+
+def in_order(copies: Iterable[AllocationSpec]) -> list[AllocationSpec]:
+    """Return the copies of a service by their numbers. A stored document need not keep their order."""
+    return sorted(copies, key=lambda spec: (len(spec.name), spec.name))
+
+
 def has_copies(spec: AllocationSpec) -> bool:
     """Say whether an allocation as it was written becomes numbered copies. A group does so even with one."""
     return spec.replicas != 1 or (spec.group and not spec.copy_of)

@@ -22,6 +22,7 @@ from deployments.spec.ensemble.members.allocations import (
     AllocationType,
     KeySpec,
 )
+from deployments.spec.ensemble.members.autoscale import AutoscaleSpec
 from deployments.spec.ensemble.members.backup import BackupSpec
 from deployments.spec.ensemble.members.fields import Fields
 from deployments.spec.ensemble.members.healthcheck import (
@@ -33,7 +34,14 @@ from deployments.spec.ensemble.members.healthcheck import (
     HealthcheckSpec,
     Response,
 )
-from deployments.spec.ensemble.members.lifetime import IfMissed, IfRunning, RestartSpec, Timing
+from deployments.spec.ensemble.members.lifetime import (
+    IDLE_TIME,
+    SLEEP_AFTER,
+    IfMissed,
+    IfRunning,
+    RestartSpec,
+    Timing,
+)
 from deployments.spec.ensemble.members.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
 from deployments.spec.ensemble.members.records import Form, Spec, member
 from deployments.spec.ensemble.members.resources import LIMIT, OFFER, ResourceSpec
@@ -46,6 +54,7 @@ from deployments.spec.ensemble.workload.model import EXECUTORS
 __all__ = [
     "AllocationSpec",
     "AllocationType",
+    "AutoscaleSpec",
     "BackupSpec",
     "COMPLETED",
     "CONTINUE",
@@ -79,6 +88,7 @@ __all__ = [
     "ResourceSpec",
     "Response",
     "RestartSpec",
+    "SLEEP_AFTER",
     "STARTED",
     "START_FIRST",
     "STOP_FIRST",
@@ -131,6 +141,9 @@ class Ensemble(Spec):
     max_runtime_ns: int = member(
         forms.period("the longest time from Running to its end", example="2h or 7d"), key="max_runtime"
     )
+    sleep_after_ns: int | None = member(
+        IDLE_TIME, "it frees its room after so long without use, and the next use wakes it", key=SLEEP_AFTER
+    )
     spread: bool = member(forms.flag(), "no two nodes on the same machine")
     spread_evenly: bool = member(
         forms.flag(),
@@ -166,7 +179,49 @@ class Ensemble(Spec):
             written.error(
                 "hours", "hours are for services, and this has only tasks", 'write `schedule: "0 8 * * *"`'
             )
-        return replace(self, timing=timing)
+        timed = replace(self, timing=timing, sleep_after_ns=self._sleep_after(written))
+        if timed.sleep_after_ns and self.allocations and (obstacle := timed.sleep_obstacle):
+            written.error(SLEEP_AFTER, obstacle, "leave it out")
+        return timed
+
+    def _sleep_after(self, written: Fields) -> int | None:
+        """Return `sleep_after`, which follows from `autoscale` if every service may be without a copy."""
+        services = [spec for spec in self.allocations.values() if spec.type == AllocationType.SERVICE]
+        times = [
+            spec.autoscale.shrink_after_ns for spec in services if spec.autoscale and not spec.autoscale.min
+        ]
+        if not times or self.sleep_after_ns:
+            return self.sleep_after_ns
+        if len(times) < len(services) or self.sleep_after_ns == 0:
+            said = "with `min: 0`, the last copy ends only when the whole deployment sleeps"
+            written.error(SLEEP_AFTER, said, "write `sleep_after: 10m`, or deploy that service by itself")
+        return max(times)
+
+    @property
+    def sleep_obstacle(self) -> str:
+        """Why it cannot sleep; empty if it can."""
+        services = [spec for spec in self.allocations.values() if spec.type == AllocationType.SERVICE]
+        if not services or self.timing.schedule:
+            return "only services sleep, and no tasks or runs of a schedule"
+        losing = (spec for spec in services if spec.executor in ("process", "vm"))
+        return next(
+            (f"only containers keep their files in sleep, and {spec.name} is none" for spec in losing), ""
+        )
+
+    @property
+    def sleep_after_s(self) -> float:
+        """The time without use after which it sleeps, 0 for never."""
+        return (self.sleep_after_ns or 0) / 1e9
+
+    @property
+    def autoscaled(self) -> dict[str, AutoscaleSpec]:
+        """The services whose copies follow their load."""
+        return {spec.service: spec.autoscale for spec in self.allocations.values() if spec.autoscale}
+
+    @property
+    def on_demand(self) -> bool:
+        """Whether its use decides how much of it runs."""
+        return bool(self.sleep_after_ns or self.autoscaled)
 
     @property
     def max_runtime_s(self) -> float:

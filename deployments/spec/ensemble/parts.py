@@ -29,7 +29,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with only these ensemble nodes and what belongs to them.
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
-    between ensemble nodes, for which the orchestrator waits, and `backup`, which the orchestrator carries out.
+    between ensemble nodes, for which the orchestrator waits, and backups, sleep and scaling, which it carries out.
     Earlier releases do not know `shared`, which only silences a warning.
     """
     nodes = {
@@ -45,7 +45,12 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     }
     kept = {item for spec in nodes.values() for item in spec.allocations}
     allocations = {
-        name: replace(spec, backup=None, volumes=tuple(replace(one, shared=False) for one in spec.volumes))
+        name: replace(
+            spec,
+            backup=None,
+            autoscale=None,
+            volumes=tuple(replace(one, shared=False) for one in spec.volumes),
+        )
         for name, spec in ensemble.allocations.items()
         if name in kept
     }
@@ -66,6 +71,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
         scripts={name: text for name, text in ensemble.scripts.items() if name in scripts},
         supervisor=supervisor,
         max_runtime_ns=0,
+        sleep_after_ns=None,
         timing=Timing(),
     )
 

@@ -157,6 +157,8 @@ def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> 
     found: dict[str, Any] = {"type": "task" if service.task else "service", "executor": "docker"}
     if service.replicas != 1:
         found["replicas"] = service.replicas
+    if service.place.autoscale:
+        found["autoscale"] = dict(service.place.autoscale)
     if service.place.spread:
         found["spread"] = True
     if service.place.group:
@@ -164,6 +166,8 @@ def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> 
     policy: dict[str, Any] = {} if service.task else dict(service.restarts.of_execution())
     if aliases:
         policy["network_aliases"] = aliases
+    if service.place.drain_period:
+        policy["drain_period"] = service.place.drain_period
     found |= {"resources": resources, "execution": service.execution | policy}
     if service.depends_on:
         # A site of an earlier release reads only the first of the two.

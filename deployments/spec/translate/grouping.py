@@ -11,7 +11,7 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.members.lifetime import Timing
 from deployments.spec.ensemble.members.root_members import ContractSpec
-from deployments.spec.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS
+from deployments.spec.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS, SLEEP_AFTER, AutoscaleSpec
 from deployments.spec.ensemble.names import NODE_NAME
 from deployments.spec.ensemble.problems import Mark, join
 from deployments.spec.ensemble.text.tree import Mapping as Map
@@ -27,7 +27,10 @@ from deployments.spec.translate.storage.rows import read_row
 
 NODE: Final = "node1"
 SAME_NODE: Final = f"give both the same `{OWN}: {{node: NAME}}`, or none"
-_OF_SERVICE: Final = frozenset({"node", "peer", "location", "spread", "group", "backup"})
+_OF_SERVICE: Final = frozenset(
+    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period"}
+)
+_TIMING: Final = (*Timing.members(), SLEEP_AFTER)
 _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
 
 
@@ -40,6 +43,8 @@ class PlacementWish:
     spread: bool = False
     group: bool = False
     backup: Mapping[str, object] = field(default_factory=dict)
+    autoscale: Mapping[str, int | str] = field(default_factory=dict)
+    drain_period: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +62,7 @@ def read_whole(top: Section) -> Whole:
     own = top.part(OWN)
     if own is None:
         return Whole()
-    timing = {key: text for key in Timing.members() if (text := own.text(key))}
+    timing = {key: text for key in _TIMING if (text := own.text(key))}
     found = Whole(_switch(own, "spread"), own.text(EGRESS), timing, _contracts(own))
     if found.egress not in ("", NO_EGRESS, PUBLIC_EGRESS):
         said = f"{found.egress[:40]!r} is no egress"
@@ -67,7 +72,7 @@ def read_whole(top: Section) -> Whole:
     for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
         own.take(key)
         own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")
-    own.rest(known=_OF_SERVICE | {EGRESS, "contracts", *Timing.members()})
+    own.rest(known=_OF_SERVICE | {EGRESS, "contracts", *_TIMING})
     return found
 
 
@@ -92,13 +97,21 @@ def read_place(service: Section) -> PlacementWish:
     if own.take(EGRESS) is not None:
         hint = f"move it to the `{OWN}` at the top, or put the service into an internal network"
         own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), f"only the whole project has `{EGRESS}`", hint)
-    for key in Timing.members():
+    for key in _TIMING:
         if own.take(key) is not None:
             hint = f"move it to the `{OWN}` at the top; {DMS} run --service NAME --schedule runs one service"
             own.notes.refuse(own.at(key), own.mark(key), f"only the whole project has `{key}`", hint)
     wishes = {"peer": own.text("peer"), "location": _location(own)}
     given = {key: value for key, value in wishes.items() if value}
-    found = PlacementWish(name, given, _switch(own, "spread"), _switch(own, "group"), _backup(own))
+    found = PlacementWish(
+        name,
+        given,
+        _switch(own, "spread"),
+        _switch(own, "group"),
+        _backup(own),
+        _autoscale(own),
+        own.text("drain_period"),
+    )
     own.rest(known=_OF_SERVICE)
     return found
 
@@ -108,6 +121,15 @@ def _switch(own: Section, key: str) -> bool:
     if not own.true(key) and text.lower() not in ("", "false", "no", "off", "0"):
         own.notes.refuse(own.at(key), own.mark(key), f"{text[:40]!r} is no switch", "write true or false")
     return own.true(key)
+
+
+def _autoscale(own: Section) -> dict[str, int | str]:
+    autoscale = own.part("autoscale")
+    if autoscale is None:
+        return {}
+    texts = {key: text for key in AutoscaleSpec.members() if (text := autoscale.text(key))}
+    autoscale.rest(known=frozenset(AutoscaleSpec.members()))
+    return {key: int(text) if text.isdecimal() and len(text) < 10 else text for key, text in texts.items()}
 
 
 def _backup(own: Section) -> dict[str, object]:

@@ -100,7 +100,8 @@ def images_scheduled_on(node: Node) -> set[str]:
     last = ScheduleRun.objects.exclude(deployment=None).order_by().values("schedule").annotate(last=Max("pk"))
     rows = Allocation.objects.filter(
         Q(deployment__in=ScheduleRun.objects.filter(pk__in=last.values("last")).values("deployment"))
-        | Q(deployment__in=Schedule.objects.filter(resting=True).values("service")),
+        | Q(deployment__in=Schedule.objects.filter(resting=True).values("service"))
+        | Q(deployment__asleep_at__isnull=False),
         node=node,
         executor="docker",
         current=True,

@@ -16,7 +16,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import ensemble_in, versions_in_use
-from deployments.models import Allocation, Deployment
+from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.document import volumes_of
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
@@ -99,8 +99,7 @@ def _alike(services: Mapping[str, str], ensemble: Ensemble) -> bool:
 
 def unfinished_called(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return the owner's deployments of this name that neither have ended nor are being stopped, the newest first."""
-    rows = Deployment.objects.filter(owner=owner, name=name, site="", desired=states.Desired.RUN)
-    return rows.filter(status__in=states.UNFINISHED).order_by("-created_at")
+    return Deployment.objects.filter(IN_SERVICE, owner=owner, name=name, site="").order_by("-created_at")
 
 
 def refuse_second_writer(

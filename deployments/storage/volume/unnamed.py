@@ -20,7 +20,7 @@ from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation, Deployment
+from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
@@ -94,10 +94,8 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     rows = [row for row in alike if name_parts(row.name)[1] == deployment.person]
     if own := next((row for row in rows if row.deployment_key == deployment.pk), None):
         return own.name
-    holders = Deployment.objects.filter(
-        pk__in=[row.deployment_key for row in rows], desired=states.Desired.RUN
-    )
-    running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
+    holders = Deployment.objects.filter(IN_SERVICE, pk__in=[row.deployment_key for row in rows])
+    running = set(holders.values_list("pk", flat=True))
     # A replaced deployment that starts again has new instances, which must not begin with empty volumes.
     instances = deployment.instances.filter(name=allocation.name)
     had = {item.src for one in instances for item in one.declared.volumes if item.unnamed}
@@ -147,7 +145,7 @@ def note_unused(allocation: Allocation) -> None:
     siblings = Allocation.objects.filter(deployment=deployment).values("name")
     # A job has only a part of the ensemble, so it cannot tell that a service is gone.
     gone = Q() if deployment.site else ~Q(allocation_name__in=siblings)
-    running = Deployment.objects.filter(status__in=states.UNFINISHED, desired=states.Desired.RUN)
+    running = Deployment.objects.filter(IN_SERVICE)
     rows = Volume.objects.filter(
         Q(allocation_name=allocation.name) | gone,
         node=allocation.node_id,

@@ -111,9 +111,7 @@ def tokens_made_with(key: str) -> list[ApiToken]:
 
 def token_find(text: str) -> ApiToken:
     """Return the token with this text; raise Refusal if it is unknown, revoked or expired, or its owner is disabled."""
-    digest = hash_token(text)
-    rows = ApiToken.objects.filter(token_key=text[: CONSTANTS.TOKEN_KEY_LENGTH]).select_related("user")
-    row: ApiToken | None = next((row for row in rows if compare_digest(digest, row.digest)), None)
+    row = api_token_with(text)
     if row is None:
         raise _refused(
             "not_authenticated", "this API token is not known here", "it may belong to another site"
@@ -141,3 +139,11 @@ def _refused(
 
 def _invalid(field: str, text: str) -> Refusal:
     return Refusal("invalid_request", f"{field}: {text}", status=422, reasons=(Reason("range", text, field),))
+
+
+def api_token_with(text: str) -> ApiToken | None:
+    """Return the API token with this text, also one that has ended."""
+    digest = hash_token(text)
+    rows = ApiToken.objects.filter(token_key=text[: CONSTANTS.TOKEN_KEY_LENGTH]).select_related("user")
+    row: ApiToken | None = next((row for row in rows if compare_digest(digest, row.digest)), None)
+    return row

@@ -15,6 +15,7 @@ import codecs
 import functools
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,6 +27,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
+from deployments.access.open.rules import WAKING
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.saved_login import SavedLogin
@@ -71,8 +73,17 @@ class Session:
     def call(
         self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
     ) -> object:
-        """Invoke the behavior `path` and return its response. Raises Refusal."""
-        return self.client.call(path, payload or {}, timeout_s=timeout_s)
+        """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
+        began, said = time.monotonic(), ""
+        while True:
+            try:
+                return self.client.call(path, payload or {}, timeout_s=timeout_s)
+            except Refusal as refusal:
+                if refusal.code != WAKING:
+                    raise
+                if refusal.detail != said:
+                    self.output.log(said := refusal.detail)
+            time.sleep(min(0.5 + (time.monotonic() - began) / 10, 15))
 
     @answers.of_whole
     def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> object:

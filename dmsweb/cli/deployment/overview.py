@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from capabilities.rules.product import DMS
-from deployments.rules.states import UNFINISHED
+from deployments.rules.states import TERMINAL, UNFINISHED
 from dmsweb.cli.array.reading import LIST, arrays_table
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import unless_lacking
@@ -50,11 +50,14 @@ def cells_of(item: answers.Deployment) -> dict[str, str]:
 def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool, quiet: bool) -> None:
     """Print the deployments that have not ended; with `ended`, the newest of all. `quiet` prints every id."""
     asked = {} if ended else {"status__in": ",".join(sorted(UNFINISHED))}
+    sleeping = [] if ended else _sleeping(session)
     if quiet and not session.json:
-        for item in session.pages("/deployments/", **asked):
+        for item in (*session.pages("/deployments/", **asked), *sleeping):
             session.output.line(item["id"])
         return
     page = session.get("/deployments/", limit=NEWEST if ended else MOST, **asked)
+    page["items"] += sleeping
+    page["total"] += len(sleeping)
     arrays = [] if session.json else _arrays(session, ended=ended)
     schedules = [] if session.json else _schedules(session)
 
@@ -76,6 +79,14 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
             out.listing(schedules_table(schedules))
 
     session.show(page, people)
+
+
+def _sleeping(session: Session) -> list[answers.Deployment]:
+    """Return the deployments that only look ended. A site of an earlier release ignores the filter."""
+    page = session.get(
+        "/deployments/", limit=MOST, status__in=",".join(sorted(TERMINAL)), asleep_at__isnull="false"
+    )
+    return [item for item in page["items"] if item.get("asleep_at")]
 
 
 def _arrays(session: Session, *, ended: bool) -> list[answers.ArrayView]:

@@ -32,7 +32,12 @@ if TYPE_CHECKING:
 def state_word(deployment: answers.Deployment) -> str:
     """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
     waits = bool(deployment.get("queue_place") or deployment.get("awaits"))
-    return deployment_word(deployment["status"], deployment.get("outcome") or "", queued=waits)
+    return deployment_word(
+        deployment["status"],
+        deployment.get("outcome") or "",
+        queued=waits,
+        asleep=bool(deployment.get("asleep_at")),
+    )
 
 
 def head_of(deployment: answers.DeploymentDetail) -> str:

@@ -64,7 +64,12 @@ def show(session: Session, name: str, search: str, group: str) -> None:
     is_flag=True,
     help="Change your deployment of that name, as `apply` does. Other fields keep their values.",
 )
-def deploy(session: Session, name: str, words: tuple[str, ...], only_print: bool, update: bool) -> None:
+@click.option(
+    "--sleep-after", default="", metavar="TIME", help="It sleeps after so long without use, such as 30m."
+)
+def deploy(
+    session: Session, name: str, words: tuple[str, ...], only_print: bool, update: bool, sleep_after: str
+) -> None:
     """Let the site fill the template, and go on as `deploy`."""
     fields = _template(session, name)["Fields"]
     options = [
@@ -78,7 +83,8 @@ def deploy(session: Session, name: str, words: tuple[str, ...], only_print: bool
         if (given := read.params[f"field{place}"])
     }
     answer = session.call(
-        "/dms/node/deployment/plan/template", {"Name": name, "Values": values, "Update": update}
+        "/dms/node/deployment/plan/template",
+        {"Name": name, "Values": values, "Update": update, "SleepAfter": sleep_after},
     )
     if only_print:
         session.show(answer, answer["Ensemble"].rstrip())

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from deployments.billing.usage.rules import By, Period, shown
+from deployments.billing.usage.rules import By, Period, freed_words, shown
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 
@@ -46,6 +46,11 @@ def top(session: Session, by: str, last: str | None, node: str) -> None:
         def cells(line: Mapping[str, Any]) -> list[str]:
             return [shown(name, line[key], now=last is None) for key, (name, _) in COLUMNS.items()]
 
+        freed: Mapping[str, Any] = answer.get("Freed", {})
+        if words := freed_words(
+            {name: freed.get(key, 0) for key, (name, _) in COLUMNS.items()}, now=last is None
+        ):
+            out.log(words)
         if not answer["Lines"]:
             out.line("nothing runs" if last is None else "nothing ran in this time")
             return

@@ -13,6 +13,7 @@ from typing import Any, Final
 import click
 from websockets.exceptions import InvalidHandshake, InvalidURI
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.outside import Unopened
@@ -109,7 +110,9 @@ class Target:
         protocol = Unconnected()
         try:
             socket = await connection_to(self.session.client, path)
-            return protocol.streams(await carried(SocketCarrier(socket), protocol))
+            return protocol.streams(
+                await carried(SocketCarrier(socket), protocol, held_s=NUMBERS.visit_wake_s)
+            )
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
             text = f"no connection to {self.session.client.url}: {fault}; a proxy before it must allow WebSockets"
             raise Unopened("unreachable", text) from None

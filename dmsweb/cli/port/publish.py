@@ -57,6 +57,8 @@ def publish(
     site = urlsplit(session.client.url)
     host = answer["Domain"] or service_host(site.netloc, answer["WebName"], answer["WebDomain"])
     address = f"{site.scheme}://{host}{answer['Path']}" if host else ""
+    if warning := answer.get("Warning"):
+        session.output.log(f"warning: {warning}")
     ends_at = answer.get("LinkEndsAt", "")
     if session.json:
         session.output.json_line({"access": answer["Access"], "address": address, "link_ends_at": ends_at})

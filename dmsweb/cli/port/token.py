@@ -39,6 +39,7 @@ def new(session: Session, deployment: str, words: tuple[str, ...], name: str, fo
         until = moment(answer["ExpiresAt"])
         out.log(f"It opens port {port} of {answer['Service']} until {until} UTC, and is not shown again:")
         out.log(f"  curl -H '{answer['Header']}: TOKEN' {session.client.url.rstrip('/')}/")
+        out.log("It also works as an API key, in Authorization: Bearer.")
 
     session.show(answer, people)
 

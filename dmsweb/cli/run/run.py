@@ -38,9 +38,9 @@ from dmsweb.cli.run.watch import EXIT_OURS, Watch
 
 CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
 OF_ITS_OWN = frozenset(
-    {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"}
+    {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
 )
-OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets"})
+OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
 ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 
@@ -182,6 +182,12 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
+@click.option(
+    "--sleep-after",
+    type=Seconds(1),
+    help="Run it detached, as a service that frees its room after so long without use, such as 30m. The next "
+    "request, ssh or forward wakes it with its files. What was in its memory is lost.",
+)
 @after_options
 @array_options
 @timing_options
@@ -228,7 +234,9 @@ def run(
         raise click.UsageError("--after excludes a schedule and --service")
     if times and "When" not in times:
         raise click.UsageError("say when it runs, with --schedule or --every")
-    detach = detach or bool(times)
+    if options["sleep_after"] and (times or array is not None or remove or timeout is not None):
+        raise click.UsageError("--sleep-after excludes a schedule, an array, --rm and --timeout")
+    detach = detach or bool(times or options["sleep_after"])
     if detach and (remove or timeout is not None):
         raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
     if array is not None:

@@ -39,6 +39,7 @@ class Single:
     volumes: Sequence[str] = ()
     datasets: Sequence[str] = ()
     shm_size: str | None = None
+    sleep_after: float | None = None
     name: str = ""
     pull: str = ""
     stdin: bool = False
@@ -69,6 +70,7 @@ class Single:
             execution["files"] = [*execution.get("files", ()), *map(dataset, self.datasets)]
         further = {
             "shm_size": self.shm_size,
+            "restart_policy": self.sleep_after and "no",  # such a service may complete, as a task does
             "tty": self.tty,
             "stdin_open": self.tty,
             "working_directory": self.workdir,
@@ -85,7 +87,7 @@ class Single:
         if self.gpus:
             resources["gpus"] = [{} for _ in range(self.gpus)]
         allocation: dict[str, Any] = {
-            "type": "task",
+            "type": "service" if self.sleep_after else "task",
             "executor": self.executor,
             "resources": resources,
             "execution": execution,
@@ -102,7 +104,7 @@ class Single:
             "metadata": {"name": self.name or self._command_line()},
             "allocations": {ALLOCATION: allocation},
             "nodes": {NODE: node},
-        }
+        } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
 
     def _command_line(self) -> str:
         return " ".join([*([self.image] if self.image else []), *self.command])[:LONGEST_NAME]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from deployments.access.open.rules import TOKEN_HEADER
+from deployments.access.open.rules import TOKEN_HEADER, TOKEN_PREFIX
 
 Headers = list[tuple[bytes, bytes]]
 # They belong to one connection (RFC 9110, 7.6.1). The server that answers the browser writes its own.
@@ -25,6 +25,10 @@ FOR_THE_HOST = frozenset(
 OWN_COOKIE = re.compile(rb"(?:__Host-)?dms_(?:session|csrf|visit|call|copy)(?:_\d+)?")
 DOMAIN = re.compile(rb";\s*domain\s*=[^;]*", re.IGNORECASE)
 TOKEN = TOKEN_HEADER.lower().encode()
+# This also finds one that was cut off in copying.
+SERVICE_TOKEN = re.compile(rb"%b[0-9a-f]{32}" % TOKEN_PREFIX.encode())
+API_TOKEN = re.compile(rb"[0-9a-f]{64}")
+TOKEN_MAX = 200
 NO_BODY = frozenset((204, 304))
 SAFE = frozenset(("GET", "HEAD"))
 
@@ -47,6 +51,24 @@ def cookie(headers: Headers, name: str) -> str:
     )
 
 
+def _bearer(headers: Headers) -> bytes:
+    scheme, _, token = dict(headers).get(b"authorization", b"").partition(b" ")
+    return token.strip() if scheme.lower() == b"bearer" else b""
+
+
+def service_token(headers: Headers) -> str | None:
+    """Return the service token of a request; None if it has none. Any other Bearer token is the service's own."""
+    bearer = _bearer(headers)
+    token = dict(headers).get(TOKEN, bearer if SERVICE_TOKEN.match(bearer) else None)
+    return None if token is None else token.decode("latin-1")[:TOKEN_MAX]
+
+
+def doubtful_token(headers: Headers) -> str:
+    """Return the Bearer token of a request if only the database can tell it from an API token of the site."""
+    bearer = _bearer(headers)
+    return bearer.decode() if API_TOKEN.fullmatch(bearer) else ""
+
+
 def listed(headers: Headers, header: bytes) -> list[bytes]:
     """Return the items of a header that is a list, in small letters."""
     return [item.strip().lower() for name, value in headers if name == header for item in value.split(b",")]
@@ -57,10 +79,19 @@ def _named_by_connection(headers: Headers) -> set[bytes]:
     return set(listed(headers, b"connection")) - {b"content-length", b"host"}
 
 
-def to_service(headers: Headers, *, client: str, scheme: str) -> Headers:
-    """Return the headers of a browser's request for the service. The host stays, and so do the service's cookies."""
+def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "") -> Headers:
+    """Return the headers of a browser's request for the service. The host stays, and so do the service's cookies.
+
+    Some clients repeat their key in a header of their own. So each one with a service token or this `api_token` goes.
+    """
     dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", TOKEN}
-    kept = [(name, value) for name, value in headers if name not in dropped]
+    kept = [
+        (name, value)
+        for name, value in headers
+        if name not in dropped
+        and not SERVICE_TOKEN.search(value)
+        and not (api_token and api_token.encode() in value)
+    ]
     if own := b"; ".join(text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name)):
         kept.append((b"cookie", own))
     host = next((value for name, value in headers if name == b"host"), b"")

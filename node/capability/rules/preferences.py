@@ -32,6 +32,8 @@ GUEST_HOURS: Final = "guest_hours"
 PREFER: Final = "prefer"
 # The preference that ends work which leaves its GPUs idle.
 IDLE_GPUS: Final = "idle_gpus"
+# The default and the longest `sleep_after` of the services with GPUs that this node places.
+GPU_SLEEP, GPU_SLEEP_MAX = "gpu_sleep_after", "gpu_sleep_after_max"
 # The preference that gives the containers of this site's people the tight rights of guests.
 CONTAINER_RIGHTS: Final = "container_rights"
 # The preference with which a node runs work of other sites only under a contract. It has the original's name.
@@ -66,6 +68,8 @@ class Preferences(TypedDict, total=False):
     lock_bids: float
     prefer: dict[str, float]
     idle_gpus: float
+    gpu_sleep_after: float
+    gpu_sleep_after_max: float
     container_rights: str
     require_contracts_for_deployment: bool
     ports_own_site: str
@@ -396,7 +400,7 @@ def _read_lock(value: Any) -> float:
     return float(value)
 
 
-def _read_notice(value: Any) -> float:
+def _read_idle_hours(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0.25 <= value <= IDLE_MOST_H:
         raise Unclear(f"write hours from 0.25 to {IDLE_MOST_H:g}")
     return float(value)
@@ -445,7 +449,9 @@ register(
     Policy(PREFER, "how much each part of a comparison counts for placements", _read_weights, _judge_nothing)
 )
 register(
-    Policy(IDLE_GPUS, "hours from the notice to the end of work with idle GPUs", _read_notice, _judge_nothing)
+    Policy(
+        IDLE_GPUS, "hours from the notice to the end of work with idle GPUs", _read_idle_hours, _judge_nothing
+    )
 )
 register(
     Policy(
@@ -457,3 +463,7 @@ register(
 )
 register(Policy(OWN_SITE, "public ports for people of this site", _read_ports, _judge_nothing))
 register(Policy(OTHER_SITES, "public ports for other sites", _read_ports, _judge_nothing))
+register(
+    Policy(GPU_SLEEP, "idle hours after which services with GPUs sleep", _read_idle_hours, _judge_nothing)
+)
+register(Policy(GPU_SLEEP_MAX, "the most idle hours that they may ask for", _read_idle_hours, _judge_nothing))

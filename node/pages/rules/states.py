@@ -42,6 +42,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Waiting", "clock", "grey", ("queued", "wanted")),
     ("Scheduled", "clock", "grey", ()),
     ("Stopped", "player-stop", "grey", ("terminated",)),
+    ("Sleeping", "moon", "grey", ()),
     ("Paused", "player-pause", "grey", ("halted",)),
     ("Cancelled", "player-stop", "grey", ()),
     ("Standby", "circle-dashed", "grey", ()),
@@ -169,13 +170,15 @@ def word_of(name: str) -> str:
     return state_of(name).word
 
 
-def shown_state(status: str, outcome: str = "", *, queued: bool = False) -> str:
+def shown_state(status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False) -> str:
     """Return the stored name that says most about a deployment: Preparing hides a wait, and Completed a stop."""
     if status == "Preparing" and queued:
         return "queued"
+    if outcome == "stopped" and asleep:
+        return "sleeping"
     return outcome if status == "Completed" and outcome not in ("", "completed") else status
 
 
-def deployment_word(status: str, outcome: str = "", *, queued: bool = False) -> str:
+def deployment_word(status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False) -> str:
     """Return the word for a deployment with this status and outcome."""
-    return word_of(shown_state(status, outcome, queued=queued))
+    return word_of(shown_state(status, outcome, queued=queued, asleep=asleep))

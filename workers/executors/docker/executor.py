@@ -326,10 +326,10 @@ class DockerExecutor(Defaults):
         """Return the deployments that have or had a router here."""
         return self._memberships.deployments()
 
-    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+    def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
         """Pass new connections on to the container that has the same names, and wait for the open ones."""
         if (document := self._document(execution_id)) and document["State"].get("Running"):
-            self._names.drain(document, within_s, alive)
+            self._names.drain(document, within_s, quiet_s, alive)
 
     def listening(self, execution_id: str) -> frozenset[str] | None:
         """Return the container's open ports; None if they are not known."""

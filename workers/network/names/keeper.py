@@ -258,7 +258,7 @@ class Keeper:
                 for entry in pool.named(one.heir.key):
                     entry.told = told if entry.address == one.heir.address else ""
 
-    def drain(self, document: Container, within_s: float, alive: Callable[[], None]) -> None:
+    def drain(self, document: Container, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
         """Pass the new connections of an inspected container to its heir, and wait until the open ones are idle."""
         labels = document["Config"]["Labels"]
         deployment_id, holder = labels[f"{LABEL}.deployment"], labels[f"{LABEL}.allocation"]
@@ -266,12 +266,15 @@ class Keeper:
         if self.listening(document) == frozenset():
             return
         if self._tool.lacking(deployment_id) or document["HostConfig"]["NetworkMode"] == HOST:
-            time.sleep(least_s)
+            until = time.monotonic() + min(within_s, quiet_s)  # nobody can see its connections
+            while time.monotonic() < until:
+                alive()
+                time.sleep(least_s)
             return
         with self._engine.errors("passing its connections on"):
             heirs = self._prepare_heirs(deployment_id, holder)
         steps: list[Step] = [("relay", heirs)] if heirs else []
-        steps.append(("drain", least_s, NUMBERS.allocation_drain_quiet_s, within_s))
+        steps.append(("drain", least_s, quiet_s, within_s))
         self._tool.beside(deployment_id, document["Id"], *steps, alive=alive)
 
     def _prepare_heirs(self, deployment_id: str, holder: str) -> dict[str, str]:

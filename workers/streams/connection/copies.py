@@ -1,7 +1,7 @@
 """Connects a visitor to a copy of a service that is ready, also while its instances are being replaced.
 
 A connection that could not be made has carried nothing, so another copy may get it. If none answers during an update,
-the visitor waits for the new instance.
+the visitor waits for the new instance. They also wake a deployment that sleeps, and wait for it.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 import secrets
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,6 +18,9 @@ from typing import Final, TypeVar
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.access.open.routes import Copy, Route, route_of
+from deployments.access.open.rules import SLEEPING, WAKING
+from deployments.lifecycle.sleep.selectors import progress_of
+from deployments.lifecycle.sleep.services import deployment_wake
 from deployments.outside import OUTSIDE, Unopened
 from workers.streams.connection.source import Connected, Factory
 from workers.streams.connection.threads import in_thread
@@ -24,6 +28,7 @@ from workers.streams.connection.threads import in_thread
 T = TypeVar("T")
 UPDATING: Final = "being_updated"
 AGAIN_S: Final = 0.1
+QUEUED_AGAIN_S: Final = 1.0
 # A copy that did not answer is asked last for so long, until the site knows what has become of it.
 AVOIDED_S: Final = 5.0
 PORTS_MAX: Final = 10_000
@@ -38,6 +43,8 @@ class ServicePort:
     number: int
     answered_at: float = 0.0
     failed_at: dict[str, float] = field(default_factory=dict)
+    in_flight: Counter[str] = field(default_factory=Counter)
+    waiting: int = 0
     # The visitors who wait for a new instance try it one at a time.
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     latest: Route = Route()
@@ -74,17 +81,30 @@ class Way:
     """The way of one request or connection to a copy.
 
     It leads to the copy named `preferred` while that is ready. Otherwise the same `visit` always gets the same other
-    one, and a stranger gets any.
+    one, and a stranger gets the one with the fewest ways. A way counts until it is closed.
+
+    `waker` names who comes, for the timeline; without one, the way wakes nothing. It waits `wake_s` for a wake.
     """
 
-    def __init__(self, port: ServicePort, *, preferred: str = "", visit: str = "") -> None:
-        self.port, self.preferred, self._visit = port, preferred, visit or secrets.token_hex(4)
+    def __init__(
+        self,
+        port: ServicePort,
+        *,
+        preferred: str = "",
+        visit: str = "",
+        waker: str = "",
+        wake_s: float | None = None,
+    ) -> None:
+        self.port, self.preferred, self._visit, self._waker = port, preferred, visit, waker
+        self._wake_s = NUMBERS.visit_wake_s if wake_s is None else wake_s
+        self._lot = visit or secrets.token_hex(4)
+        self._counted = ""
         self.route = Route()
         self.copy: Copy | None = None
         self._tried: set[str] = set()
         self._fault: Unopened | None = None
         self._repeated = False
-        self._until = time.monotonic() + NUMBERS.visit_wait_s
+        self._began = time.monotonic()
 
     async def open(self, connect: Callable[[Copy], Awaitable[T]]) -> T:
         """Return what `connect` makes of the first copy that answers. Raise Unopened or Refusal if none does."""
@@ -96,14 +116,34 @@ class Way:
                 continue
             if not self.route.changing:
                 raise self._fault or self.route.refusal()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._until - failed_at), self.port.turn:
-                    made = await self._awaited(connect, failed_at)
-            if made is None and time.monotonic() >= self._until - AGAIN_S:
-                raise Unopened(UPDATING, f"{self.port.name} is being updated, and does not answer yet")
-            if made is not None:
+            if (made := await self._hold(connect, failed_at)) is not None:
                 break
         return made
+
+    def close(self) -> None:
+        """Stop counting for its copy."""
+        if self._counted:
+            self.port.in_flight -= Counter([self._counted])
+            self._counted = ""
+
+    async def _hold(self, connect: Callable[[Copy], Awaitable[T]], since: float) -> T | None:
+        """Wait as `_awaited` does. Raise Unopened when the time for that is over, or too many wait."""
+        port, route = self.port, self.route
+        if route.asleep and not self._waker:
+            raise Unopened(SLEEPING, f"{port.name} sleeps, and opening it wakes it")
+        wait_s = self._wake_s if route.waking else NUMBERS.visit_wait_s + route.drain_s
+        left_s = self._began + wait_s - time.monotonic()
+        if left_s > 0 and not (route.waking and port.waiting >= NUMBERS.visit_held_max):
+            port.waiting += 1
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(left_s), port.turn:
+                        return await self._awaited(connect, since)
+            finally:
+                port.waiting -= 1
+        if route.waking:
+            raise Unopened(WAKING, await in_thread(lambda: progress_of(port.deployment)))
+        raise Unopened(UPDATING, f"{port.name} is being updated, and does not answer yet")
 
     async def again(self) -> bool:
         """Note that the copy took a request and gave no answer. Say whether one that is safe to repeat should be.
@@ -124,7 +164,9 @@ class Way:
         self._tried.clear()
         self._fault = None
         while self.port.answered_at < since and (await self.port.route(age_s=AGAIN_S)).changing:
-            await asyncio.sleep(AGAIN_S)
+            if self.port.latest.asleep and self._waker:
+                await in_thread(lambda: deployment_wake(self.port.deployment, self._waker))
+            await asyncio.sleep(QUEUED_AGAIN_S if self.port.latest.queued else AGAIN_S)
             if (made := await self._any(connect, AGAIN_S)) is not None:
                 return made
             self._tried.clear()
@@ -137,9 +179,14 @@ class Way:
         for copy in sorted(self.route.copies, key=self._rank):
             if copy.key in self._tried:
                 continue
+            # It counts before it is connected, or requests that come at once would all choose the same copy.
+            self.close()
+            self._counted = copy.key
+            self.port.in_flight[copy.key] += 1
             try:
                 made = await connect(copy)
             except Unopened as fault:
+                self.close()
                 self._tried.add(copy.key)
                 self._fault, self.port.failed_at[copy.key] = fault, time.monotonic()
                 continue
@@ -148,9 +195,10 @@ class Way:
             return made
         return None
 
-    def _rank(self, copy: Copy) -> tuple[bool, bool, bytes]:
-        drawn = hashlib.blake2s(f"{self._visit} {copy.name}".encode()).digest()
-        return copy.key in self.port.failed_at, copy.name != self.preferred, drawn
+    def _rank(self, copy: Copy) -> tuple[bool, bool, int, bytes]:
+        drawn = hashlib.blake2s(f"{self._lot} {copy.name}".encode()).digest()
+        load = 0 if self._visit else self.port.in_flight[copy.key]
+        return copy.key in self.port.failed_at, copy.name != self.preferred, load, drawn
 
 
 async def connect_to(instance: str, port: int, factory: Factory, host: str = "") -> Connected:

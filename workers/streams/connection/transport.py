@@ -216,10 +216,10 @@ class CarriedTransport(asyncio.Transport):
         return default
 
 
-async def carried(carrier: Carrier, protocol: asyncio.Protocol) -> CarriedTransport:
+async def carried(carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float = 0.0) -> CarriedTransport:
     """Wait until the other side has connected to the port, and return the transport; Unopened says why it has not."""
     try:
-        async with asyncio.timeout(2 * NUMBERS.open_timeout_s):
+        async with asyncio.timeout(2 * NUMBERS.open_timeout_s + held_s):
             document = json.loads(await carrier.receive() or "")
     except (OSError, ValueError) as fault:  # also TimeoutError
         await carrier.close()

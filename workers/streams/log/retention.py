@@ -62,7 +62,7 @@ def sweep(now: datetime) -> int:
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
-    rows = Deployment.objects.only("status", "owner", "site", "series").in_bulk(list(folders))
+    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at").in_bulk(list(folders))
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     gone = 0
     ended: list[Kept] = []
@@ -72,7 +72,7 @@ def sweep(now: datetime) -> int:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
                 folder_remove(name)
                 gone += 1
-        elif (row := rows[name]).status in states.TERMINAL:
+        elif (row := rows[name]).status in states.TERMINAL and row.asleep_at is None:
             ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
             # These results are the only copy until the host node or the orchestrator has fetched them.
             awaited = on_worker_node() or bool(row.site)

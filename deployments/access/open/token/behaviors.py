@@ -42,7 +42,7 @@ class ServiceTokenEntry(Message):
 
 
 class ServiceTokenNewResponse(ServiceTokenEntry):
-    """The new token, which is shown only once. Send it in `Header`, to the site's own address or the service's."""
+    """The new token, which is shown only once. Send it as a Bearer token, or in `Header`."""
 
     token: str = Field(alias="Token")
     header: str = Field(alias="Header")

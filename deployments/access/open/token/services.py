@@ -12,12 +12,11 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import scope_of
-from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, secret_digest
+from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, TOKEN_PREFIX, secret_digest
 from deployments.access.sharing.teams import rights_changed
 from deployments.models import Deployment, ServiceToken, WebAddress
 from deployments.selectors import lacks_on
 
-PREFIX = "dms_"
 # For one person and one deployment.
 TOKENS_MAX = 100
 
@@ -52,7 +51,7 @@ def token_create(
             status=409,
             hint=f"{DMS} service-token list {deployment.pk[:8]} shows them; revoke one",
         )
-    text = PREFIX + secrets.token_hex(32)
+    text = TOKEN_PREFIX + secrets.token_hex(32)
     row = ServiceToken.objects.create(
         address=address,
         deployment=deployment,

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
-from deployments.models import Allocation, Deployment, Schedule
+from deployments.models import GOING_ON, Allocation, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
@@ -37,7 +37,7 @@ def resumable() -> QuerySet[Allocation]:
 def startable_deployments() -> QuerySet[Deployment]:
     """Return the deployments that need their files and images: unfinished, with kept containers, or with hours."""
     return Deployment.objects.filter(
-        Q(status__in=states.UNFINISHED)
+        GOING_ON
         | Q(pk__in=resumable().values("deployment"))
         | Q(pk__in=Schedule.objects.filter(resting=True).values("service"), delete_wanted=False)
     )
@@ -79,6 +79,8 @@ def _may_start_again() -> Q:
         | Q(deployment__status__in=states.UNFINISHED)
     )
     since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
-    crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since)
+    crashed_long_ago = Q(
+        status=Allocation.Status.FAILED, deployment__completed_at__lte=since, deployment__asleep_at=None
+    )
     retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
     return startable & ~crashed_long_ago & ~retired & ~Q(reason=Cause.DISK_LIMIT)

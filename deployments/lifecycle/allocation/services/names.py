@@ -6,6 +6,7 @@ from collections.abc import Collection
 from uuid import UUID
 
 from django.db.models import Q
+from django.utils import timezone
 
 from deployments.lifecycle.allocation.rules.health import UNREADY
 from deployments.lifecycle.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
@@ -82,6 +83,19 @@ def hands_over(allocation: Allocation) -> bool:
         return False  # it has served nobody
     others = Allocation.objects.filter(copies_of(allocation), ~STOPPING, deployment=allocation.deployment_id)
     return others.filter(status=Status.RUNNING).exists()
+
+
+def drain_chosen_s(allocation: Allocation) -> float:
+    """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0.
+
+    It does not outlast a stop of its deployment, or the notice of its machine's owners. A job stops with its last copy.
+    """
+    if not (chosen_s := allocation.declared.drain_s):
+        return 0.0
+    rows = Allocation.objects.filter(pk=allocation.pk, desired=Desired.RETIRE, status=Status.RUNNING)
+    wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
+    unwelcome = Q(must_leave=True) | Q(node__vacate_by__lte=timezone.now())
+    return chosen_s if rows.filter(wanted).exclude(unwelcome).exists() else 0.0
 
 
 def copies_of(allocation: Allocation) -> Q:

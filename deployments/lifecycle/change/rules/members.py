@@ -29,7 +29,8 @@ _CONTENTS: Final = frozenset({"content", "base64", "dockerfile_inline", "scripts
 _PRIVATE: Final = re.compile(r"pass|pwd|secret|token|key|credential|auth|salt|private", re.IGNORECASE)
 _PRIVATE_OPTION: Final = re.compile(rf"(?:{_PRIVATE.pattern})[\w-]{{0,40}}['\"]?[=: ]", re.IGNORECASE)
 _TIMES: Final = re.compile(
-    r"max_runtime|backup\.timeout|(?:healthcheck|restart|update|rollback)\.(?!max$|port$|retries$|par|max_f).*"
+    r"max_runtime|sleep_after|drain_period|autoscale\.shrink_after|backup\.timeout|"
+    r"(?:healthcheck|restart|update|rollback)\.(?!max$|port$|retries$|par|max_f).*"
 )
 _LABELS: Final = tuple(
     (re.compile(path), words)

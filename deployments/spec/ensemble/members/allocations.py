@@ -9,6 +9,7 @@ from typing import ClassVar, Final, Self
 
 from deployments.spec.ensemble import fragments, limits
 from deployments.spec.ensemble.members import forms
+from deployments.spec.ensemble.members.autoscale import AutoscaleSpec
 from deployments.spec.ensemble.members.backup import BackupSpec
 from deployments.spec.ensemble.members.fields import Context, Fields, Shape, Within, fields
 from deployments.spec.ensemble.members.healthcheck import HealthcheckSpec
@@ -159,6 +160,7 @@ class AllocationSpec(Spec):
     replicas: int = member(
         forms.number(0, limits.SERVICE_COPIES.most, default=1), "how many copies run", stored=False
     )
+    autoscale: AutoscaleSpec | None = member(forms.record(AutoscaleSpec), "its copies follow its load")
     spread: bool = member(forms.flag(), "its copies go to different machines", stored=False)
     group: bool = member(forms.flag(), "its copies learn their ranks, and start together or not at all")
     update: UpdateSpec | None = member(forms.record(UpdateSpec), "how a new version replaces its instances")
@@ -185,12 +187,16 @@ class AllocationSpec(Spec):
                 "ready_when", "a service does not complete", "write `type: task`, or a `healthcheck`"
             )
         _check_results(written, self.results, self.executor)
+        if self.autoscale:
+            _check_autoscale(written, self, self.autoscale)
         # Docker's restart policy asks for a recovery; the engine itself restarts nothing.
         restarts = self.workload.restart_policy not in ("", "no") and not written.find("failure_recovery")
         # The network of another allocation exists only once that runs.
         implied = dict.fromkeys([*self.wait_for, *filter(None, [self.network_of])])
         return replace(
             self,
+            # A version has all copies that may ever run. `with_copies` leaves those that are wanted now.
+            replicas=(self.autoscale.max or 1) if self.autoscale and not self.copy_of else self.replicas,
             failure_recovery="one_for_one" if restarts else self.failure_recovery,
             depends_on=(*self.depends_on, *(name for name in implied if name not in self.depends_on)),
         )
@@ -217,6 +223,11 @@ class AllocationSpec(Spec):
     def max_runtime_s(self) -> float:
         """The longest time that the allocation may run, 0 for any."""
         return self.max_runtime_ns / 1e9
+
+    @property
+    def drain_s(self) -> float:
+        """The time that the service has chosen for its open answers, 0 if it has chosen none."""
+        return (self.workload.drain_period or 0) / 1e9
 
     @property
     def network_of(self) -> str:
@@ -314,6 +325,22 @@ def _provision(top: Fields, roots: Roots) -> tuple[str, ...]:
                 top.report.suggest(shown, roots.scripts) or "define it there: `scripts: {NAME: |...}`",
             )
     return tuple(names)
+
+
+def _check_autoscale(written: Fields, spec: AllocationSpec, autoscale: AutoscaleSpec) -> None:
+    if spec.type != AllocationType.SERVICE or spec.group:
+        written.error("autoscale", "tasks and groups have a fixed number of copies", "write `replicas`")
+    elif written.find("replicas") is not None:
+        written.error(
+            "replicas", "`autoscale` decides the number of its copies", "change `min` and `max` there"
+        )
+    own = [volume for volume in spec.volumes if not (volume.read_only or volume.shared or volume.unnamed)]
+    if own and autoscale.max > 1:
+        written.error(
+            "autoscale",
+            f"its copies would write to the volume {(own[0].src or own[0].name)[:63]} together",
+            "mount it read-only, or write `shared: true` for it if they get along with that",
+        )
 
 
 def _check_results(top: Fields, found: tuple[str, ...], executor: str) -> None:

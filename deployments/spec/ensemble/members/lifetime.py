@@ -14,6 +14,7 @@ from deployments.spec.ensemble.members import forms
 from deployments.spec.ensemble.members.fields import Fields
 from deployments.spec.ensemble.members.records import Form, Spec, member
 from deployments.spec.ensemble.problems import join
+from deployments.spec.ensemble.text.tree import Scalar
 from node.periodic.hours import Hours
 from node.periodic.rules import Recurrence, zone_named
 
@@ -21,6 +22,19 @@ Choice = TypeVar("Choice", bound=StrEnum)
 MAX_RESTARTS: Final = 1_000_000
 MAX_RETRY: Final = 1_000
 _pause = partial(forms.period, example="10s or 5m")
+SLEEP_AFTER, NEVER = "sleep_after", "never"
+_IDLE_TIME: Final = forms.duration("a time such as 30m, or never", most_s=366 * 86_400)
+
+
+def _read_idle_time(written: Fields, key: str) -> int | None:
+    node = written.find(key)
+    return 0 if isinstance(node, Scalar) and node.text == NEVER else _IDLE_TIME.read(written, key)
+
+
+# None leaves the time to the site, and 0 means never.
+IDLE_TIME: Final = replace(
+    _IDLE_TIME, read=_read_idle_time, schema={"anyOf": [_IDLE_TIME.schema, {"enum": [NEVER]}]}
+)
 
 
 @dataclass(frozen=True)

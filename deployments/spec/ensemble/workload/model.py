@@ -145,6 +145,10 @@ class Workload(Record):
         forms.duration("docker: the time to end by itself, at most 10m; default: 10s", most_s=GRACE_MAX_S),
         of=(DOCKER, *_VM),
     )
+    drain_period: int | None = member(
+        forms.duration("docker: the time for open answers when it is replaced, at most 1h", most_s=3_600),
+        since="0.4.0",
+    )
 
     # Its files
     files: tuple[File, ...] = _of_0_2(

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import LABEL_MAX, Claim, ServicePort, claims_written
+from deployments.access.open.rules import LABEL_MAX, Claim, WebPort, claims_written
 from deployments.rules.confinement import allowances_missing
 from deployments.spec.ensemble import names
 from deployments.spec.ensemble.document import ensemble_document
@@ -32,7 +32,7 @@ from deployments.spec.translate.project.interpolation import Unclear, interpolat
 from deployments.storage.secret.rules.generated import PREFIX, is_generated, signer_of
 
 # Returns the web addresses for the ports of the deployment with this name.
-Addresses = Callable[[str, Iterable[ServicePort]], Mapping[ServicePort, Claim]]
+Addresses = Callable[[str, Iterable[WebPort]], Mapping[WebPort, Claim]]
 # An underline would let two deployments share a volume: `a` with `b_c`, and `a_b` with `c`.
 _NAME: Final = re.compile(rf"[a-z0-9](?:[a-z0-9-]{{0,{LABEL_MAX - 2}}}[a-z0-9])?")
 _URL: Final = re.compile(r"https?://[A-Za-z0-9.-]+(?::[0-9]{1,5})?/?")

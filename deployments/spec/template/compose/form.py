@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import LABEL_MAX, ServicePort
+from deployments.access.open.rules import LABEL_MAX, WebPort
 from deployments.spec.template.compose.head import head_of, printable
 from deployments.spec.template.compose.survey import Setting, Survey, survey_of
 from deployments.spec.template.rules import MORE, Field, Kind, Template
@@ -41,7 +41,7 @@ def field_name(variable: str) -> str:
     return variable if variable != variable.lower() else f"variable_{variable}"
 
 
-def address_field(port: ServicePort) -> str:
+def address_field(port: WebPort) -> str:
     """Return the name of the field for the address of a port."""
     return f"address_{port.service.lower().replace('-', '_')}_{port.port}"
 

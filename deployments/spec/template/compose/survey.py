@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import CLAIMS_MAX, ServicePort
+from deployments.access.open.rules import CLAIMS_MAX, WebPort
 from deployments.spec.ensemble.limits import TEMPLATE_VARIABLES
 from deployments.spec.ensemble.names import VARIABLE
 from deployments.spec.ensemble.problems import Problem, Report, TooMuch
@@ -36,7 +36,7 @@ HTTP_PORT: Final = 80
 class Address:
     """The meaning of a variable for a web address. `host_only`: its value has no scheme. `assumed`: its port is."""
 
-    port: ServicePort
+    port: WebPort
     path: str
     host_only: bool
     assumed: bool
@@ -66,7 +66,7 @@ class Survey:
     has_ports: bool = False
 
     @property
-    def web_ports(self) -> list[ServicePort]:
+    def web_ports(self) -> list[WebPort]:
         """The ports that get a web address, in the order of the file."""
         return list(dict.fromkeys(address.port for address in self.addresses.values()))
 
@@ -221,7 +221,7 @@ def _addresses(
         port = port_in(parts["port"] or "") or min(siblings, key=lambda pair: pair[0], default=(False, 0))[1]
         if not port and service not in guessed:
             guessed[service], main_port = main_port or _likely_port(services[service]), 0
-        place = ServicePort(allocation_name(service), port or guessed[service] or HTTP_PORT)
+        place = WebPort(allocation_name(service), port or guessed[service] or HTTP_PORT)
         addresses[variable] = Address(
             place, paths.get(name, ""), parts["kind"] == "FQDN", not (port or guessed[service])
         )

@@ -69,6 +69,8 @@ NOT_RECORDED = {
         "transfer",
         "update",
         "usagehour",
+        "sleep",
+        "traffichour",
         "servicetoken",
         "router",
         "subnet",

@@ -20,7 +20,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, WebAddress
 from deployments.outside import OUTSIDE, Unopened
 from dmsweb.asgi import application
-from dmsweb.proxy import front, gate
+from dmsweb.proxy import front, gate, http
 from node.actors.invocation import invoke
 from node.outside import OUTSIDE as OF_THE_NODE
 from tests.unit.deployments import world
@@ -40,13 +40,14 @@ class Shop:
         self.mute: set[str] = set()  # they take a request, and give no answer
         self.heard: list[str] = []
         self.refused = asyncio.Event()
+        self.slow = asyncio.Event()  # the answers to /slow wait for it
 
     def ask(self, verb: str, **payload: Any) -> dict[str, Any]:
         path = f"/dms/node/deployment/{verb}"
         return invoke(identity=self.people.identity("bob"), path=path, payload=payload, source="rest").wire()
 
-    def run(self, **services: Any) -> None:
-        given = tree(**services) | {"metadata": {"name": "shop"}}
+    def run(self, root: Any = None, **services: Any) -> None:
+        given = tree(**services) | {"metadata": {"name": "shop"}} | (root or {})
         self.row = world.submit(self.people.node, self.people.identity("bob"), given)
         played(self.row)
         self.ask("publish", EnsembleID="shop", AllocationName="web", Port=80, Access="everybody")
@@ -83,6 +84,8 @@ class Shop:
             self.heard.append(head.decode())
             if name in self.mute:
                 break
+            if b" /slow " in head:
+                await self.slow.wait()
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(text), text))
         writer.close()
 
@@ -106,6 +109,7 @@ async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sh
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
     monkeypatch.setattr(OUTSIDE, "connections", made)
     monkeypatch.setattr(front, "GATE", gate.Gate())
+    monkeypatch.setattr(http, "POOL", http.Pool())
     monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
     yield made
 

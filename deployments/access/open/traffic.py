@@ -1,0 +1,129 @@
+"""The traffic through the site to services: their last use, their load, and the sums of their requests.
+
+Web processes write these beside their requests (`dmsweb.proxy.meter`). Use and load matter for seconds, and are in
+the cache.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+
+from django.core.cache import cache
+from django.db import IntegrityError, transaction
+from django.db.models import F, Max, Sum
+from django.db.models.functions import Greatest
+
+from capabilities.models import Identity
+from deployments.access.open.token.services import tokens_shown
+from deployments.models import Deployment, TrafficHour
+from deployments.rules.hours import hour_of
+
+# Each process adds its requests in flight once in this time. The load is the mean of so many intervals.
+INTERVAL_S, INTERVALS = 2, 3
+USE_KEPT_S: Final = 86_400
+SHOWN: Final = timedelta(days=1)
+
+
+class Caller(NamedTuple):
+    """A service, and the key of the token with which it is called, if any."""
+
+    deployment_id: str
+    service: str
+    token_key: str = ""
+
+
+@dataclass(slots=True)
+class Sums:
+    """The figures of some requests. `TrafficHour` explains them."""
+
+    requests: int = 0
+    refused: int = 0
+    failed: int = 0
+    total_s: float = 0.0
+    longest_s: float = 0.0
+
+    def add(self, more: Sums) -> None:
+        """Count further requests."""
+        self.requests += more.requests
+        self.refused += more.refused
+        self.failed += more.failed
+        self.total_s += more.total_s
+        self.longest_s = max(self.longest_s, more.longest_s)
+
+    @property
+    def mean_s(self) -> float:
+        """The mean time of a request."""
+        return self.total_s / max(self.requests, 1)
+
+
+def uses_note(deployment_ids: Collection[str], now: datetime) -> None:
+    """Note that somebody uses these deployments."""
+    cache.set_many({f"used:{key}": now.timestamp() for key in deployment_ids}, USE_KEPT_S)
+
+
+def last_uses(deployment_ids: Collection[str]) -> dict[str, datetime]:
+    """Return the last use of each of these deployments that has had one lately."""
+    times = cache.get_many(f"used:{key}" for key in deployment_ids)
+    return {key.removeprefix("used:"): datetime.fromtimestamp(at, UTC) for key, at in times.items()}
+
+
+def _load_key(deployment_id: str, service: str, now: datetime, back: int = 0) -> str:
+    return f"load:{deployment_id}:{service}:{int(now.timestamp() // INTERVAL_S) - back}"
+
+
+def load_add(deployment_id: str, service: str, in_flight: float, now: datetime) -> None:
+    """Add the mean number of requests that one process has had in flight since its last call."""
+    key, thousandths = _load_key(deployment_id, service, now), round(in_flight * 1_000)
+    if not cache.add(key, thousandths, 10 * INTERVAL_S):
+        with suppress(ValueError):  # the cache has just lost it
+            cache.incr(key, thousandths)
+
+
+def requests_in_flight(deployment_id: str, service: str, now: datetime) -> float:
+    """Return the mean number of requests that a service has had in flight in the last seconds."""
+    keys = [_load_key(deployment_id, service, now, back) for back in range(1, INTERVALS + 1)]
+    return float(sum(cache.get_many(keys).values()) / 1_000 / INTERVALS)
+
+
+def traffic_add(counted: Mapping[Caller, Sums], now: datetime) -> None:
+    """Add requests to the rows of this hour."""
+    for caller, sums in counted.items():
+        with suppress(IntegrityError), transaction.atomic():  # its deployment may be gone by now
+            row, _ = TrafficHour.objects.get_or_create(hour=hour_of(now), **caller._asdict())
+            TrafficHour.objects.filter(pk=row.pk).update(
+                requests=F("requests") + sums.requests,
+                refused=F("refused") + sums.refused,
+                failed=F("failed") + sums.failed,
+                total_s=F("total_s") + sums.total_s,
+                longest_s=Greatest("longest_s", sums.longest_s),
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceTraffic:
+    """The requests of one service: all, and those of each caller by the words for it."""
+
+    whole: Sums
+    callers: dict[str, Sums]
+
+
+def traffic_of(identity: Identity, deployment: Deployment, now: datetime) -> dict[str, ServiceTraffic]:
+    """Return the last day's requests of each service. Only tokens that the person may list stand apart."""
+    names = {"": "Without a token"} | {
+        token.key: f"{token.name or token.identity} ({token.key})"
+        for token in tokens_shown(identity, deployment, now)
+    }
+    rows = TrafficHour.objects.filter(deployment=deployment, hour__gte=hour_of(now - SHOWN))
+    grouped = rows.order_by("service", "token_key").values_list("service", "token_key")
+    services: dict[str, ServiceTraffic] = {}
+    for service, token_key, *figures in grouped.annotate(
+        Sum("requests"), Sum("refused"), Sum("failed"), Sum("total_s"), Max("longest_s")
+    ):
+        traffic = services.setdefault(service, ServiceTraffic(Sums(), {}))
+        traffic.whole.add(sums := Sums(*figures))
+        traffic.callers.setdefault(names.get(token_key, "Other and ended tokens"), Sums()).add(sums)
+    return services

@@ -1,0 +1,1 @@
+"""Services whose copies follow their load."""

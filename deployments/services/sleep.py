@@ -1,0 +1,46 @@
+"""The mark that tells a sleeping deployment from a stopped one. `lifecycle.sleep` decides when it sleeps and wakes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection
+from datetime import datetime
+from uuid import UUID
+
+from django.db import transaction
+from django.utils import timezone
+
+from deployments.models import ASLEEP, Deployment, Sleep
+from deployments.rules.states import ALLOCATION_TERMINAL
+from node.machine.rules.resources import Resources, sum_of
+
+
+def sleep_begin(deployment: Deployment, now: datetime) -> None:
+    """Mark a locked deployment as asleep, and note the room that it leaves."""
+    deployment.asleep_at = now
+    Deployment.objects.filter(pk=deployment.pk).update(asleep_at=now)
+    reserved = defaultdict[UUID, list[Resources]](list)
+    for row in deployment.allocations.exclude(status__in=ALLOCATION_TERMINAL):
+        reserved[row.node_id].append(row.resources)
+    Sleep.objects.bulk_create(
+        Sleep(
+            deployment_key=deployment.pk,
+            node_id=node_id,
+            owner_id=deployment.owner_id,
+            team_id=deployment.team_id,
+            began_at=now,
+            resources=sum_of(parts).document(),
+        )
+        for node_id, parts in reserved.items()
+    )
+
+
+@transaction.atomic(savepoint=False)
+def sleep_end(deployments: Collection[Deployment]) -> int:
+    """Take the mark from deployments that run again, or that somebody ends; return how many had it."""
+    keys = [deployment.pk for deployment in deployments]
+    if slept := Deployment.objects.filter(ASLEEP, pk__in=keys).update(asleep_at=None):
+        Sleep.objects.filter(deployment_key__in=keys, ended_at=None).update(ended_at=timezone.now())
+    for deployment in deployments:
+        deployment.asleep_at = None
+    return slept

@@ -1,0 +1,95 @@
+"""A container sleeps, and curl, ssh and forward wake it with its files: here, and on a lent machine."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from contextlib import ExitStack, contextmanager
+
+import httpx
+import pytest
+
+from tests.e2e.test_forward import forwarded
+from tests.e2e.working import IMAGE, call, deploy, ensemble, info, onboard_when_free, reached, shut_down
+from tests.support.services import wait_for
+from tests.support.site import running_site
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("sleep")]
+ATTENTIVE = {"DMS_ALLOCATION_SAMPLE_S": "2", "DMS_DEMAND_LOOK_S": "2"}
+# Each start adds a letter to a file of the container.
+COUNTS_STARTS = "trap exit TERM; printf x >> /tmp/starts; httpd -f -p 8000 -h /tmp & wait"
+
+
+@contextmanager
+def attentive_sites():
+    """Give a site that offers nothing yet, and one that lends it a core."""
+    with ExitStack() as stack:
+        asking, providing = (stack.enter_context(running_site(ATTENTIVE)) for _ in range(2))
+        onboard_when_free(providing)
+        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
+        providing.cli("join", link, "--yes")
+        yield asking, providing
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with attentive_sites() as made:
+        yield made
+
+
+def is_asleep(site, key):
+    shown = site.read(f"/deployments/{key}/")
+    assert shown["status"] != "Failed", shown["reason"]
+    return shown["status"] == "Completed" and shown["asleep_at"]
+
+
+def sleeps(site, key):
+    wait_for(lambda: is_asleep(site, key), timeout_s=180, what="its sleep", every_s=1)
+
+
+def timeline(site, key):
+    return "\n".join(f"{event['at'][11:23]} {event['text']}" for event in info(site, key)["Events"])
+
+
+def curl(site, token):
+    words = ["curl", "-sS", "--noproxy", "*", "-m", "200", "--oauth2-bearer", token, f"{site.url}/starts"]
+    return subprocess.Popen(words, stdout=subprocess.PIPE, text=True)
+
+
+def whole_core():
+    job = ensemble("trap exit TERM; sleep 600 & wait")
+    job["allocations"]["one"]["resources"]["cpu"] = {"cores": 1}
+    return job
+
+
+def test_each_way_in_wakes_it_with_its_files(sites, tmp_path, monkeypatch):
+    site = sites[1]
+    monkeypatch.setitem(site.environment, "HOME", os.fspath(tmp_path))
+    key = site.cli(
+        "run", "--name", "nap", "--sleep-after", "5s", IMAGE, "sh", "-c", COUNTS_STARTS
+    ).stdout.strip()
+    sleeps(site, key)
+    assert "Sleeping" in site.cli("ps").stdout and "Sleep frees 0.5 cores" in site.cli("usage").stderr
+    token = site.cli("service-token", "new", "nap", "8000").stdout.strip()
+    assert curl(site, token).communicate()[0] == "xx", timeline(site, key)
+    sleeps(site, key)
+    assert site.cli("ssh", "nap", "--", "cat", "/tmp/starts").stdout == "xxx"
+    sleeps(site, key)
+    with forwarded(site, "nap", "0:8000") as (port, _):
+        assert httpx.get(f"http://127.0.0.1:{port}/starts", trust_env=False, timeout=120).text == "xxxx"
+    sleeps(site, key)
+    site.cli("stop", "nap")
+    assert "terminated" in curl(site, token).communicate()[0]
+
+
+def test_on_a_lent_machine_it_outlasts_pruning_and_waits_for_its_room(sites):
+    asking, providing = sites
+    key = deploy(asking, ensemble(COUNTS_STARTS) | {"sleep_after": "5s"}, Name="guest")
+    sleeps(asking, key)
+    assert key not in providing.cli("prune", "--all", "--all-owners", "--json").stdout
+    reached(providing, other := deploy(providing, whole_core()), "Running")
+    held = curl(asking, call(asking, "open/token/new", EnsembleID=key, Port=8000)["Token"])
+    wait_for(lambda: asking.read(f"/deployments/{key}/")["queue_place"] == 1, timeout_s=60, what="its place")
+    shut_down(providing, other)
+    assert held.communicate()[0] == "xx", timeline(asking, key)
+    shut_down(asking, key)

@@ -1,0 +1,169 @@
+"""Copies follow the load of their service, without a version. Their containers are played."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.traffic import INTERVAL_S, INTERVALS, load_add
+from deployments.lifecycle.allocation.services.names import drain_chosen_s
+from deployments.lifecycle.scaling.services import copies_follow
+from deployments.lifecycle.sleep.rules import Activity
+from deployments.spec.ensemble import parse_document
+from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.parts import part_of
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.sleep.test_sleep import (
+    DATA,
+    ask,
+    foreseen,
+    running,
+    site,
+    unmeasured,
+    woken,
+)
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import changed, played, service, tree
+
+__all__ = ["foreseen", "site", "unmeasured"]
+pytestmark = pytest.mark.django_db
+BY_LOAD = {"max": 4, "requests": 2}
+
+
+def model(version=1, autoscale=BY_LOAD, **more):
+    return tree(llm=service(version, autoscale=autoscale, **more))
+
+
+def loaded(row, in_flight, minute=0.0, *, cpu=0, play=True):
+    """Take one look with this load, and return the names of the copies that then run."""
+    now = row.created_at + timedelta(minutes=minute)
+    for back in range(1, INTERVALS + 1):
+        for _process in range(2):
+            load_add(row.pk, "llm", in_flight / 2, now - timedelta(seconds=back * INTERVAL_S))
+    # The engine pauses between two rounds that find no place.
+    row.bid_requests.update(created_at=timezone.now() - timedelta(minutes=5))
+    row.refresh_from_db()
+    copies_follow(row, {instance.pk: Activity(cpu) for instance in row.instances.all()}, now)
+    if play:
+        played(row)
+    return sorted(row.instances.filter(status="running").values_list("name", flat=True))
+
+
+def lines(row):
+    return list(row.events.filter(kind="scale").values_list("text", flat=True))
+
+
+@pytest.mark.parametrize("spread", [False, True])
+def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
+    row = running(site, model(spread=spread))
+    first = row.instances.get()
+    assert loaded(row, 6) == ["llm-1", "llm-2", "llm-3"]
+    assert len(loaded(row, 1, 1)) == 3
+    assert loaded(row, 1, 7) == ["llm-1"]
+    assert (row.status, row.reason) == ("Running", "")
+    assert len(loaded(row, 100, 8)) == 4
+    assert (row.status, row.versions.count(), row.updates.count()) == ("Running", 1, 0)
+    assert row.allocations.get(name="llm-1").execution_id == first.execution_id
+    assert lines(row)[:2] == [
+        "llm grows from 1 to 3: 6 requests are in flight, and each copy should have 2",
+        "llm shrinks from 3 to 1: no more were needed for 5 min",
+    ]
+
+
+def test_a_service_without_http_follows_its_processor(site):
+    row = running(site, model(autoscale={"max": 4, "cpu": 50}, cores=0.25))
+    assert len(loaded(row, 0, cpu=24)) == 2
+    assert len(loaded(row, 0, 1, cpu=12)) == 2
+
+
+def test_it_takes_as_many_copies_as_have_room(site):
+    row = running(site, model(cores=0.9))
+    for minute in (0, 0.2, 0.4):
+        copies = loaded(row, 100, minute)
+    assert (len(copies), row.status, row.reason) == (2, "Running", "")
+    assert "cannot be placed now" in lines(row)[-1]
+
+
+def test_it_grows_only_within_its_owners_quota(site):
+    ask(site, "/dms/node/quota/set", Identity="alice", Cores=0.5)
+    row = running(site, model())
+    assert [len(loaded(row, 100, minute)) for minute in (0, 2, 4, 6)] == [2] * 4
+    assert len(lines(row)) == 3 and "quota" in lines(row)[-1]
+
+
+def test_an_update_keeps_the_copies_that_have_a_place(site):
+    row = running(site, model(cores=0.9))
+    loaded(row, 4)
+    loaded(row, 100, 1)
+    site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(2, cores=0.9))
+    played(row)
+    assert [instance.workload.image for instance in row.allocations] == ["web:2"] * 2
+    assert row.updates.get().state == "done"
+
+
+def test_other_bounds_replace_no_copy(site):
+    row = running(site, tree(llm=service(replicas=2)))
+    before = set(row.instances.all())
+    for autoscale in (BY_LOAD, {"max": 9, "cpu": 70}):
+        site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(autoscale=autoscale))
+        played(row)
+        assert set(row.instances.all()) == set(row.instances.filter(status="running")) == before
+    assert row.version.number == 3
+
+
+def test_what_depends_on_it_waits_only_for_the_copies_that_are_wanted(site):
+    row = running(site, tree(llm=service(autoscale=BY_LOAD), chat=service(wait_for={"llm": "healthy"})))
+    assert loaded(row, 4) == ["chat", "llm-1", "llm-2"]
+    changed(row, tree(llm=service(2, autoscale=BY_LOAD), chat=service(2, wait_for={"llm": "healthy"})))
+    played(row)
+    assert row.updates.get().state == "done"
+
+
+def test_with_no_least_it_sleeps_and_wakes_with_one_copy(site):
+    row = running(site, model(autoscale=BY_LOAD | {"min": 0}))
+    loaded(row, 6)
+    assert loaded(woken(fall_asleep(row)), 0, 1) == ["llm-1"]
+
+
+def test_a_copy_that_leaves_has_its_drain_period_until_the_deployment_stops(site):
+    given = model()
+    given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
+    row = running(site, given)
+    loaded(row, 4)
+    loaded(row, 0, 1)
+    loaded(row, 0, 7, play=False)
+    assert [drain_chosen_s(instance) for instance in row.instances.order_by("name")] == [0, 300]
+    site.ask(site.alice, "shutdown", ID=row.pk)
+    assert not any(map(drain_chosen_s, row.instances.all()))
+
+
+def test_scale_points_to_the_bounds(site):
+    row = running(site, model())
+    with pytest.raises(Refusal, match="follow its load"):
+        site.ask(site.alice, "update/scale", ID=row.pk, Replicas={"llm": 2})
+
+
+def test_its_document_reads_back_and_a_provider_gets_none_of_it():
+    ensemble = world.parse_or_refuse(model(autoscale=BY_LOAD | {"min": 0}))[0]
+    assert parse_document(ensemble_document(ensemble)).required() == ensemble
+    assert not part_of(ensemble, ["here"]).on_demand
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        (model(volume=DATA), "write to the volume data together"),
+        (model(replicas=2), "decides the number"),
+        (model(group=True), "fixed number of copies"),
+        (model(autoscale={"max": 2}), "either `requests` or `cpu`"),
+        (model(autoscale={"requests": 2}), "max"),
+        (model(autoscale=BY_LOAD | {"min": 5}), "more than max"),
+        (tree(llm=service(autoscale=BY_LOAD | {"min": 0}), chat=service()), "the whole deployment sleeps"),
+    ],
+)
+def test_bounds_that_cannot_hold_are_refused_with_the_reason(given, said):
+    with pytest.raises(Refusal, match=said):
+        world.parse_or_refuse(given)

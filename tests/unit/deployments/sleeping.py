@@ -1,0 +1,33 @@
+"""Deployments whose samples and clock a test chooses."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from django.utils import timezone
+
+from deployments.lifecycle.sleep.rules import Activity
+from deployments.lifecycle.sleep.services import idle_among, sleep_if_due
+from deployments.models import Deployment
+from tests.unit.deployments.updating import played
+
+QUIET = Activity(0.5)
+
+
+def look(row: Deployment, minutes: float, activity: Activity | None = QUIET) -> None:
+    """Take the site's look for idle deployments so many minutes from now, and play what follows."""
+    row.refresh_from_db()
+    now = timezone.now() + timedelta(minutes=minutes)
+    activities = {instance.pk: activity for instance in row.instances.all() if activity}
+    for idle in idle_among([row], activities, now):
+        sleep_if_due(idle, now)
+    played(row)
+
+
+def fall_asleep(row: Deployment) -> Deployment:
+    """Let days pass: a look notes the last use, the next one tells the owner, and the third one stops it."""
+    for days in (1, 2, 3):
+        look(row, days * 1_440)
+    assert row.shown == "sleeping"
+    Deployment.objects.filter(pk=row.pk).update(used_at=None)
+    return row

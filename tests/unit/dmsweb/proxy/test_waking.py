@@ -1,0 +1,196 @@
+"""Requests wake a service, count as its use and load, and carry keys that it never sees. Its containers are played."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+from django.db.backends.utils import CursorWrapper
+from django.utils import timezone
+
+from deployments.access.open.traffic import last_uses, traffic_of
+from deployments.models import Allocation, Deployment, TrafficHour
+from dmsweb.proxy import front, meter, metering
+from dmsweb.proxy.rules.use import Polls
+from node.actors.invocation import invoke
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import played, service
+from tests.unit.dmsweb.proxy.test_visits_of_copies import do, shop, visitor
+from workers.streams.connection import copies
+
+__all__ = ["shop"]
+pytestmark = pytest.mark.django_db(transaction=True)
+PAGE = {"accept": "text/html", "sec-fetch-dest": "document"}
+TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}
+
+
+@pytest.fixture(autouse=True)
+def quick_meter(monkeypatch):
+    monkeypatch.setattr(metering, "METER", meter.Meter())
+    monkeypatch.setattr(meter, "INTERVAL_S", 0.05)
+
+
+@pytest.fixture
+async def sleeper(shop):
+    await do(shop.run, root={"sleep_after": "30m"}, web=service(cores=1.5))
+    await do(fall_asleep, row=shop.row)
+    return shop
+
+
+async def until(holds):
+    async with asyncio.timeout(30):
+        while not await do(holds):
+            await asyncio.sleep(0.02)
+
+
+def is_woken():
+    return Deployment.objects.filter(name="shop", desired="run").exists()
+
+
+def bearer(token):
+    return {"authorization": f"Bearer {token}"}
+
+
+async def private(shop, **more):
+    await do(shop.ask, verb="publish", EnsembleID="shop", AllocationName="web", Port=80, Access="login")
+    return (
+        await do(shop.ask, verb="open/token/new", EnsembleID="shop", AllocationName="web", Port=80, **more)
+    )["Token"]
+
+
+async def test_programs_are_held_up_to_a_number_and_then_answered(sleeper, monkeypatch):
+    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_held_max=3))
+    asking = [asyncio.create_task(visitor().post("/")) for _ in range(4)]
+    refused = await next(asyncio.as_completed(asking))
+    assert (refused.status_code, refused.headers["retry-after"]) == (503, "2")
+    await until(is_woken)
+    await do(played, row=sleeper.row)
+    assert sorted(answer.status_code for answer in await asyncio.gather(*asking)) == [200, 200, 200, 503]
+    assert await sleeper.row.events.filter(text="a visitor woke it").acount() == 1
+
+
+async def test_a_copy_that_still_loads_gets_no_request_and_the_wait_has_an_end(sleeper, monkeypatch):
+    await do(sleeper.ask, verb="start", ID="shop")
+    await do(played, row=sleeper.row)
+    await Allocation.objects.aupdate(health="starting")
+    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_wake_s=0.5))
+    assert (await visitor().post("/")).text == "it has started, and gets ready\n"
+    assert not sleeper.heard
+
+
+async def test_a_browser_gets_a_page_with_the_progress(sleeper):
+    answer = await visitor().get("/", headers=PAGE)
+    assert answer.status_code == 503 and "It is waking up" in answer.text
+    assert "It asks its machine for room." in answer.text
+    await until(is_woken)
+
+
+async def test_polls_health_checks_and_strangers_wake_nothing(sleeper):
+    for path, headers in (("/api/kernels", TAB), ("/health", {})):
+        assert "sleeps" in (await visitor().get(path, headers=headers)).text
+    await private(sleeper)
+    front.GATE._kept.clear()
+    assert (await visitor().post("/")).status_code == 401
+    assert (await visitor().post("/", headers=bearer("dms_" + "0" * 64))).status_code == 401
+    assert not await do(is_woken)
+
+
+async def test_who_publishes_it_is_told_of_the_cost(sleeper):
+    answer = await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
+    assert "any visitor can wake it" in answer["Warning"]
+
+
+async def test_a_tab_that_repeats_itself_is_no_use(shop):
+    await do(shop.run, web=service())
+
+    async def last_use_after(path, headers, method="GET"):
+        assert (await visitor().request(method, path, headers=headers)).is_success
+        await metering.METER._storing
+        return last_uses([shop.row.pk])[shop.row.pk]
+
+    await last_use_after("/lab/api/workspaces/default", TAB, "PUT")
+    first = await last_use_after("/api/kernels?1798650000000", TAB)
+    assert await last_use_after("/lab/api/workspaces/default", TAB, "PUT") == first
+    assert await last_use_after("/api/kernels?1798650010000", TAB) == first
+    assert await last_use_after("/healthz", {}) == first
+    assert await last_use_after("/api/contents/notes.md?1798650020000", TAB) > first
+
+
+def test_the_rhythm_of_an_idle_editor_is_polling_and_typing_is_not():
+    polls, periods = Polls(100), {13: 5, 233: 1, 1_050: 5, 199: 60}
+    sent = [
+        (size, second) for second in range(300) for size, period in periods.items() if not second % period
+    ]
+    assert {second for size, second in sent if not polls.has_message(bytes(size), second)} == {0}
+    keys = [polls.has_message(bytes(102), 300 + number / 4) for number in range(20)]
+    assert not keys[0] and not any(keys[5:])
+    assert not any(polls.has_message(bytes(700), 400 + 120 * run) for run in range(3))
+
+
+async def test_noting_a_use_adds_no_query_to_a_request(shop, monkeypatch):
+    monkeypatch.setattr(meter, "INTERVAL_S", 10**9)
+    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_route_s=600))
+    await do(shop.run, root={"sleep_after": "30m"}, web=service())
+    await visitor().get("/")
+    queries, execute = [], CursorWrapper.execute
+    monkeypatch.setattr(CursorWrapper, "execute", lambda *given: queries.append(given[1]) or execute(*given))
+    assert (await visitor().get("/")).is_success
+    assert not [query for query in queries if "deployments_" in query]
+
+
+async def test_a_request_goes_to_the_copy_with_the_fewest_in_flight(shop):
+    await do(shop.run, web=service(replicas=3))
+    program, headers = visitor(), bearer(await private(shop))
+    await program.get("/", headers=headers)
+    asking = [asyncio.create_task(program.get("/slow", headers=headers)) for _ in range(8)]
+    await until(lambda: len(shop.heard) == 9)
+    (freest,) = {(await program.get("/", headers=headers)).text for _ in range(5)}
+    shop.slow.set()
+    counts = Counter(answer.text for answer in await asyncio.gather(*asking))
+    assert counts.pop(freest) == 2 and set(counts.values()) == {3}
+
+
+async def test_a_service_token_is_a_bearer_token_for_the_service_alone(shop):
+    await do(shop.run, web=service())
+    token = await private(shop)
+    for address in ("http://shop.localhost/", "http://127.0.0.1/api/v1/deployments/"):
+        assert (await visitor().get(address, headers=bearer(token) | {"x-api-key": token})).text == "web 1"
+    assert not any(token in head for head in shop.heard)
+
+
+async def test_only_a_services_own_bearer_tokens_reach_it(shop):
+    await do(shop.run, web=service())
+    token = (await do(shop.ask, verb="open/token/new", EnsembleID="shop", Port=80))["Token"]
+    bob = await do(shop.people.identity, name="bob")
+    of_api = (
+        await do(invoke, identity=bob, path="/dms/token/new", payload={"Name": "ci"}, source="rest")
+    ).wire()["Token"]
+    for beside in ({}, {"x-dms-token": token}):
+        for key, passes in (
+            ("sk-own", True),
+            ("ab" * 32, True),
+            (of_api, False),
+            (token, False),
+            (token[:-3], False),
+        ):
+            assert (await visitor().get("/", headers=bearer(key) | beside)).is_success
+            assert (key in shop.heard[-1]) == passes
+
+
+async def test_requests_and_errors_count_for_their_service_and_token(shop):
+    await do(shop.run, web=service())
+    await visitor().get("/")
+    token = await private(shop, Name="chat")
+    await visitor().get("/", headers=bearer(token))
+    shop.mute = {"web"}
+    await visitor().post("/", headers=bearer(token))
+    await until(lambda: sum(TrafficHour.objects.values_list("requests", flat=True)) == 3)
+    bob = await do(shop.people.identity, name="bob")
+    web = (await do(traffic_of, identity=bob, deployment=shop.row, now=timezone.now()))["web"]
+    assert {name: (sums.requests, sums.failed) for name, sums in web.callers.items()} == {
+        "Without a token": (1, 0),
+        f"chat ({token[:12]})": (2, 1),
+    }
+    assert 0 < web.whole.mean_s <= web.whole.longest_s
