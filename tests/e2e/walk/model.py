@@ -41,6 +41,7 @@ class Version:
     copies: int = 1
     shared: bool = False
     peer: str = ""
+    sleeps: bool = False
 
 
 @dataclass

@@ -95,6 +95,8 @@ def write_compose(walker: Walker, owner: Person, version: Version) -> Version:
         )
     data = {"x-dms": {"shared": True}} if version.shared else {}
     project = {"name": PROJECT, "services": {"db": service}, "volumes": {"data": data}}
+    if version.sleeps:
+        project["x-dms"] = {"sleep_after": "10s"}
     walker.sites.write(owner.name, "compose.yaml", project)
     return version
 
@@ -187,6 +189,36 @@ def stop(walker: Walker, owner: Person, who: Person | None = None) -> None:
 @step("/dms/node/allocation/exec", when=running)
 def append(walker: Walker, owner: Person) -> None:
     walker.append(walker.chance.choice(walker.people), owner)
+
+
+@step(when=lambda owner: owner.running and owner.budget_left, weight=0.7)
+def sleep_and_wake(walker: Walker, owner: Person) -> None:
+    version = write_compose(walker, owner, Version(next(walker.numbers), sleeps=True))
+    if not bring_up(walker, owner, owner, version, "apply", "--wait"):
+        return
+    project = owner.project
+
+    def sleeps() -> bool:
+        shown = walker.sites.get(owner.name, f"/deployments/{project.key}/").json()
+        return bool(shown["asleep_at"]) and shown["status"] in ENDED
+
+    wait_for(sleeps, timeout_s=COMMAND_MAX_S, what="its sleep", every_s=1)
+    walker.type(owner, "prune", "--all")
+    deleted = walker.type(owner, "volume", "delete", *named(owner, owner.volume(DATA, project.node)))
+    assert not deleted.done, "rule 1: a volume was deleted under work that sleeps"
+    for stranger in (who for who in walker.people if not who.may("use", owner)):
+        walker.append(stranger, owner)
+    assert sleeps(), "rule 2: somebody has woken it who may not use it"
+    if walker.sometimes(0.3):
+        disturb(walker)
+    user = walker.chance.choice([who for who in walker.people if who.may("use", owner)])
+    wait_for(lambda: walker.append(user, owner).done, timeout_s=COMMAND_MAX_S, what="its wake", every_s=2)
+    # The other steps expect a project to run until somebody stops it.
+    project.history = {number: old for number, old in project.history.items() if not old.sleeps}
+    assert bring_up(walker, owner, owner, new_version(walker, owner), "apply", "--wait"), (
+        "nothing was in its way"
+    )
+    services_answer(walker)
 
 
 @step(DEPLOYMENT + "move", when=running, weight=2)
