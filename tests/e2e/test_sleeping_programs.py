@@ -28,7 +28,7 @@ TRAINING = (
     "any(time.time() > end for _ in iter(int, 1)); open('trained.txt', 'w').close()"
 )
 # Alone, an answer takes about so long. Without `drain_period`, an instance has 10 s for it.
-ANSWER_S = 30
+ANSWER_S = 20
 
 
 def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
@@ -52,6 +52,7 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
         expect(lab.locator(".jp-OutputArea-output").first).to_have_text("42")
         with lab.expect_response(lambda answer: answer.request.method == "PUT" and ".ipynb" in answer.url):
             lab.keyboard.press("Control+s")
+            lab.locator(".jp-Dialog .jp-mod-accept").click()  # the first save asks for a name
         link = f"{lab.url.split('/lab')[0]}/lab/tree/Untitled.ipynb"
         lab.close()
         sleeps(site, key)
@@ -85,7 +86,7 @@ def test_an_open_tab_of_code_server_neither_keeps_it_awake_nor_wakes_it(browser)
         expect(tab.locator(".monaco-workbench")).to_be_visible(timeout=180_000)
         tab.get_by_text("reconnect").first.wait_for(timeout=400_000)
         sleeps(site, key)
-        tab.wait_for_event("websocket", timeout=120_000).wait_for_event("close")
+        tab.wait_for_event("websocket", timeout=120_000).wait_for_event("socketerror")
         assert is_asleep(site, key) and "woke it" not in timeline(site, key)
 
 
@@ -131,12 +132,12 @@ def test_a_model_goes_from_zero_to_two_sites_and_back_and_no_answer_is_cut():
         streamed(client, 10)
         tokens = min(400, 10 + round(10 * ANSWER_S / (time.monotonic() - began)))
 
-        def ask():
-            while not over.is_set():
+        def ask(until):
+            while not (until.is_set() or over.is_set()):
                 answers.append(streamed(client.with_options(max_retries=0), tokens))
 
         def serving(version):
-            assert not [user.result() for user in users if user.done()]
+            assert not any(user.result() for user in users if user.done())
             copies = site.read("/allocations/", deployment=key, status="running")["items"]
             return {
                 copy["site_name"]
@@ -144,7 +145,8 @@ def test_a_model_goes_from_zero_to_two_sites_and_back_and_no_answer_is_cut():
                 if (copy["health"], copy["version"]) == ("healthy", version)
             }
 
-        users = [pool.submit(ask) for _ in range(3)]
+        calmer = threading.Event()
+        users = [pool.submit(ask, until) for until in (calmer, calmer, over)]
         try:
             wait_for(lambda: len(serving(1)) == 2, timeout_s=240, what="a copy on each site", every_s=2)
             heard = len(answers)
@@ -155,6 +157,8 @@ def test_a_model_goes_from_zero_to_two_sites_and_back_and_no_answer_is_cut():
             wait_for(
                 lambda: len(serving(2)) == 2 and "v2" in answers, timeout_s=400, what="the update", every_s=2
             )
+            calmer.set()
+            wait_for(lambda: len(serving(2)) == 1, timeout_s=300, what="one copy for one user", every_s=2)
         finally:
             over.set()
             print(timeline(site, key), answers)

@@ -86,7 +86,8 @@ def load_add(deployment_id: str, service: str, in_flight: float, now: datetime) 
 def requests_in_flight(deployment_id: str, service: str, now: datetime) -> float:
     """Return the mean number of requests that a service has had in flight in the last seconds."""
     keys = [_load_key(deployment_id, service, now, back) for back in range(1, INTERVALS + 1)]
-    return float(sum(cache.get_many(keys).values()) / 1_000 / INTERVALS)
+    # One long request would otherwise count as 1.001 now and then, and keep a second copy.
+    return round(float(sum(cache.get_many(keys).values())) / 1_000 / INTERVALS, 1)
 
 
 def traffic_add(counted: Mapping[Caller, Sums], now: datetime) -> None:

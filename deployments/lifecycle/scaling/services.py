@@ -78,7 +78,7 @@ def _why(spec: AutoscaleSpec, load: float, grows: bool) -> str:
         return f"no more were needed for {span(spec.shrink_after_s)}"
     if spec.cpu:
         return f"the load is {load:.0f} % of one copy's cores, and each should use {spec.cpu} %"
-    return f"{round(load, 1):g} requests are in flight, and each copy should have {spec.requests}"
+    return f"{load:g} requests are in flight, and each copy should have {spec.requests}"
 
 
 def _change(seen: Deployment, service: str, before: int, after: int, why: str, now: datetime) -> None:
