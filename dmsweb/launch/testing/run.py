@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -48,6 +49,8 @@ def run_tests(
     """
     if long:
         os.environ[LONG_VARIABLE] = "1"
+    # A shell starts a background job with SIGINT ignored. Its children inherit that, and tests press Ctrl-C.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="dms-tests-"))
     try:
         with _newer(engine) if engine else docker_engine(folder):
