@@ -65,9 +65,20 @@ class Location:
                 "the repository's key is missing",
                 f"give it as one line of text, as with {DMS} restore ADDRESS --key-file FILE",
             )
-        # Without both, restic would look for other credentials, at last at the metadata address of a cloud.
+        self.check_s3()
+        if address.kind is Kind.SFTP:
+            host_key_of(self.host_key)
+            if "PRIVATE KEY" not in self.ssh_key:
+                raise invalid("ssh_key", "SFTP needs a private SSH key", "give one without a passphrase")
+        return address
+
+    def check_s3(self) -> None:
+        """Raise Refusal if the region is no name, or if an address on S3 lacks its keys."""
+        # Without both, a client would look for other credentials, at last at the metadata address of a cloud.
         pair = (self.access_key, self.secret_key)
-        if address.kind is Kind.S3 and not all(one.strip() and one.isprintable() for one in pair):
+        if address_of(self.address).kind is Kind.S3 and not all(
+            key.strip() and key.isprintable() for key in pair
+        ):
             raise invalid(
                 "secret_key",
                 "S3 needs an access key and its secret key",
@@ -75,11 +86,6 @@ class Location:
             )
         if not re.fullmatch(r"[A-Za-z0-9_-]*", self.region):
             raise invalid("region", "the region is not a name", "write it as in eu-central-1")
-        if address.kind is Kind.SFTP:
-            host_key_of(self.host_key)
-            if "PRIVATE KEY" not in self.ssh_key:
-                raise invalid("ssh_key", "SFTP needs a private SSH key", "give one without a passphrase")
-        return address
 
 
 def address_of(text: str) -> Address:
