@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -221,6 +222,16 @@ class ResultSource(Protocol):
         """
 
 
+class TemplateStore(Protocol):
+    """Keeps the templates in the home equal to those in the site's storage, if it has one. Faults are Refusals."""
+
+    def fetch(self) -> None:
+        """Give the home what has changed in the storage."""
+
+    def changing(self) -> AbstractContextManager[None]:
+        """Store what the block changes in the home."""
+
+
 @dataclass
 class Outside:
     """The registered implementations; None where none is registered."""
@@ -237,6 +248,7 @@ class Outside:
     # Returns the store with the original of a dataset's version, from its digest. Raises Refusal.
     original: Callable[[str], FileStore] | None = None
     results: ResultSource | None = None
+    templates: TemplateStore | None = None
     # Stores the files of a Git repository for an owner, from the owner's DID.
     repository: Callable[[str, Repository], Fetched] | None = None
     # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.

@@ -51,6 +51,7 @@ from node.pages.panel import in_panel
 from node.pages.requests import done_told, invoke
 from node.pages.rules.states import state_of
 from node.periodic import admin as periodic  # noqa: F401 - registers its page
+from node.storage import admin as storage  # noqa: F401 - registers its pages
 
 DELETE_VOLUME = "/dms/node/volume/delete"
 

@@ -27,6 +27,8 @@ from node.peers.models import PeerEvent as PeerEvent
 from node.peers.models import ShownToken as ShownToken
 from node.periodic.models import PeriodicTask as PeriodicTask
 from node.site.models import SiteSettings as SiteSettings
+from node.storage.models import SiteStorage as SiteStorage
+from node.storage.models import StoredFile as StoredFile
 from node.volume.models import Volume as Volume
 
 # Fields that a list does not need when it only names a node.

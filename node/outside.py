@@ -5,12 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypedDict, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable
 
 from node.backup.rules.location import Location
 from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, UsageDocument
 from node.peers.rules.multiaddr import way_of
+
+if TYPE_CHECKING:
+    from node.storage.models import SiteStorage
 
 
 class Interface(TypedDict):
@@ -101,6 +104,8 @@ class Outside:
     shared: Callable[[], dict[str, Any]] | None = None
     # Returns the id of a repository of backups, which it makes if the address has none. Raises Refusal.
     repository_open: Callable[[Location], str] | None = None
+    # Tries whether a storage takes files. Raises Refusal.
+    storage_try: Callable[[SiteStorage], None] | None = None
 
 
 OUTSIDE = Outside()

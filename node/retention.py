@@ -24,6 +24,8 @@ RULES: list[Rule] = [
     Follows(model="node.LoggerSettings", why="one for each node", parent="node.Node"),
     Stays(model="node.SiteSettings", why="one for the site"),
     Stays(model="node.BackupRepository", why="one for the site"),
+    Stays(model="node.SiteStorage", why="one for the site, and one for each that it is leaving"),
+    Stays(model="node.StoredFile", why="one for each object in the site's storage; deleted with it"),
     Stays(model="node.Snapshot", why="one for each snapshot; the keep rules of the repository delete both"),
     Newest(
         model="node.BackupRun",

@@ -26,6 +26,8 @@ class WorkersConfig(AppConfig):
         from workers.storage.dataset.store import original_of
         from workers.storage.files.git import fetched
         from workers.storage.files.store import Store
+        from workers.storage.site.access import storage_try
+        from workers.storage.site.templates import StoredTemplates
         from workers.storage.volume.folders import volume_names
         from workers.streams.connection.source import AllocationConnections
         from workers.streams.log.source import AllocationLogs
@@ -39,12 +41,13 @@ class WorkersConfig(AppConfig):
         NODE.network = libp2p
         NODE.probe = MachineProbe(settings.DMS_HOME.path("work"))
         NODE.site_ports, NODE.port_holder = site_ports, port_holder
-        NODE.repository_open = repository_open
+        NODE.repository_open, NODE.storage_try = repository_open, storage_try
         DEPLOYMENTS.logs = AllocationLogs()
         DEPLOYMENTS.container_name = container_name
         DEPLOYMENTS.terminals = AllocationTerminals()
         DEPLOYMENTS.connections = AllocationConnections()
         DEPLOYMENTS.results = AllocationResults()
+        DEPLOYMENTS.templates = StoredTemplates()
         DEPLOYMENTS.original = original_of
         DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
         DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)

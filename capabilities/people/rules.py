@@ -122,6 +122,7 @@ _MACHINE = (
     "/dms/node/peers/score",
     "/dms/node/peers/self",
     "/dms/node/bids",
+    "/dms/storage/status",
     *_CONTRACTS,
 )
 # Programs compare the titles with those that earlier releases wrote, so a title never changes.

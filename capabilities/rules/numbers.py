@@ -580,6 +580,14 @@ class Numbers(BidNumbers):
     notice_tests_burst: int = 20
     deliveries_kept_s: float = 30 * 86_400.0
 
+    # The site's storage.
+    storage_answer_s: float = 10.0  # for a request to S3, or a look into a shared folder
+    storage_least_bytes_per_s: int = 256 * (1 << 10)  # a large file gets more time, by this rate
+    storage_calls_at_once: int = 8  # for one upload
+    storage_write_max_s: float = 2 * 86_400.0  # what an unfinished write has left is deleted after that
+    storage_compare_s: float = 86_400.0  # between two looks whether it has lost files
+    storage_inline_max_bytes: int = 64 * (1 << 20)  # a request waits for results up to this size
+
     # Backups by restic.
     backup_look_s: float = 30.0  # between two looks whether a backup or a proof is due
     backup_answer_s: float = 25.0  # the repository's server must show the repository within this time

@@ -363,6 +363,9 @@ class AllocationAttempt(models.Model):
     cause = models.CharField(max_length=40, blank=True, help_text="Named cause of its end.")
     detail = models.TextField(blank=True)
     exit_code = models.IntegerField(null=True, blank=True)
+    stored = models.BooleanField(
+        default=False, db_default=False, help_text="The site's storage has got its log and its results."
+    )
 
     class Meta:
         ordering = ["allocation_id", "number"]

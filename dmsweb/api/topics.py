@@ -86,6 +86,7 @@ TOPICS = (
         "peers peer-events outgoing invitations network-hosts shares jobs dms/node/peers dms/node/graph",
     ),
     Topic("Settings", "The name, address, mail server and login provider of this site.", "dms/site"),
+    Topic("Storage", "The place of uploads, datasets, results, logs and templates.", "dms/storage"),
     Topic("Backups", "The repository of this site, its backups and their proofs.", "dms/backup"),
     Topic(
         "Monitoring",

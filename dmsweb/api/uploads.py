@@ -82,7 +82,7 @@ class Uploads:
             with await UPLOADS.aheld((who.identity.pk,)):
                 async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
                     async for batch in _batches(chunks(heard)):
-                        names += await loop.run_in_executor(self._threads, store.add_all, batch)
+                        names += await loop.run_in_executor(self._threads, _added, store, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.of(error)
             with suppress(BodyRefused):
@@ -170,6 +170,14 @@ def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
             remote_addr=address_of(request),
         )
         return entrance_of(request), store_of(identity)
+    finally:
+        disconnect()
+
+
+def _added(store: FileStore, batch: list[bytes]) -> list[str]:
+    """Store chunks. The site's storage has rows, and no request's end closes the connection of this thread."""
+    try:
+        return store.add_all(batch)
     finally:
         disconnect()
 

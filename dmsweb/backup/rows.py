@@ -10,6 +10,7 @@ from typing import Final
 from django.db import connection
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from deployments.access.logs.text import notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, VmImage
 from deployments.rules import states
@@ -19,15 +20,20 @@ from deployments.storage.files.services import files_in_use, files_kept
 from dmsweb.backup.contents import LeftOut
 from node.backup.selectors import open_runs
 from node.backup.services import site_did
-from node.models import Peer
-from node.volume.people import folder_name, owners_part
+from node.models import SiteStorage
+from node.pages.rules.formats import count
+from node.volume.people import owners_part
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.results import results_of
 from workers.storage.files.store import Store, stores
+from workers.storage.site import attempts
+from workers.storage.site.chunks import guest_folders
+from workers.storage.site.objects import compare
 from workers.streams.log.files import MISSING
-from workers.streams.log.storage import attempt_folder
+from workers.streams.log.storage import RESULTS, attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
+IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
 NO_DATASET: Final = f"its files were {NOT_HELD}: publish it again with {DMS} volume publish"
 NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
 
@@ -48,10 +54,7 @@ def upload_files(home: Path) -> dict[str, Path]:
 
     Those of guests are left out: their own sites send them again.
     """
-    needed, guests = (
-        files_in_use() | files_kept(),
-        set(map(folder_name, Peer.objects.values_list("did", flat=True))),
-    )
+    needed, guests = files_in_use() | files_kept(), guest_folders()
     paths: list[Path] = []
     for root in (one for one in stores(home) if owners_part(one.parent.name) not in guests):
         bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
@@ -60,24 +63,58 @@ def upload_files(home: Path) -> dict[str, Path]:
     return {path.relative_to(home).as_posix(): path for path in paths}
 
 
+def left_in_storage() -> list[LeftOut]:
+    """Return the storages of the site as things that its backup does not hold."""
+    if SiteStorage._meta.db_table not in connection.introspection.table_names():
+        return []  # a backup may come before the migrations
+    return [
+        LeftOut(
+            what=f"{IN_STORAGE} {address}; a restored site reads them from there, so back it up too", paths=[]
+        )
+        for address in SiteStorage.objects.order_by("pk").values_list("address", flat=True)
+    ]
+
+
+def _compare_storages() -> list[LeftOut]:
+    """Forget the files that were deleted from a storage since the backup, and say so."""
+    lacking = []
+    for storage in SiteStorage.objects.order_by("pk"):
+        try:
+            if lost := compare(storage):
+                lacking.append(f"{count(lost, 'file')} that {storage} no longer has")
+        except Refusal as refusal:
+            lacking.append(f"perhaps files of {storage}, which was not checked: {refusal.detail}")
+    SiteStorage.objects.update(compared_at=None)
+    return [LeftOut(what=what, paths=[]) for what in lacking]
+
+
+def _is_stored(store: Store, digest: str) -> bool:
+    return bool((stored := store.stored) and stored.lists(digest))
+
+
 def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
     """Mark the rows of a restored site whose files are missing, and return the VM images and datasets among them.
 
     Django's home is the restored one. Their files may be in any of `homes`. `logs`: the backup has them.
     """
     open_runs().delete()  # the backup was made in the middle of one
+    of_storages = _compare_storages()
     _mark_results()
     if not logs:
         _mark_logs()
     VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
     uploaded = VmImage.objects.exclude(bundle="").select_related("owner")
     places = [Store.of(home, site_did()) for home in homes]
-    lost = [image for image in uploaded if not any(store.files_of(image.bundle) for store in places)]
+    lost = [
+        image
+        for image in uploaded
+        if not any(store.files_of(image.bundle) or _is_stored(store, image.bundle) for store in places)
+    ]
     VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
         state=VmImage.State.FAILED, progress=NO_IMAGE
     )
     images = [LeftOut(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost]
-    return images + _mark_datasets(homes)
+    return of_storages + images + _mark_datasets(homes)
 
 
 def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
@@ -87,7 +124,8 @@ def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
         "dataset__owner"
     ):
         owner = version.dataset.owner
-        if not any(DatasetStore.originals(owner.did, home).has(version.digest) for home in homes):
+        places = [DatasetStore.originals(owner.did, home) for home in homes]
+        if not any(_is_stored(store, version.digest) or store.has(version.digest) for store in places):
             version.state, version.note = DatasetVersion.State.FAILED, NO_DATASET
             version.save(update_fields=["state", "note"])
             lost.append(LeftOut(what=f"the dataset {version} of {owner}; publish it again", paths=[]))
@@ -97,7 +135,12 @@ def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
 def _mark_results() -> None:
     events = DeploymentEvent.objects.filter(kind=EventKind.RESULTS).select_related("allocation")
     for event in events.iterator():
-        if event.allocation and any(event.data.get("places", ())) and results_of(event.allocation) is None:
+        row = event.allocation
+        if (
+            row
+            and any(event.data.get("places", ()))
+            and not (attempts.stored(row, RESULTS) or results_of(row))
+        ):
             said = f"they were {NOT_HELD}"
             changed = {"text": f"{event.text}; {said}", "data": asdict(Left(left_out=(said,)))}
             DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
@@ -106,13 +149,16 @@ def _mark_results() -> None:
 def _mark_logs() -> None:
     """Say in the log of each ended allocation, and on the timeline, that the log is missing and not empty."""
     ended = Allocation.objects.filter(status__in=states.ALLOCATION_TERMINAL, attempt__gt=0, node__site="")
+    lacking = [
+        row for row in ended.defer("spec").iterator() if row.attempt not in attempts.stored(row, attempts.LOG)
+    ]
     DeploymentEvent.objects.bulk_create(
         DeploymentEvent(
             deployment_id=key, kind=EventKind.NOTICE, text=f"the logs of ended allocations were {NOT_HELD}"
         )
-        for key in ended.order_by().values_list("deployment_id", flat=True).distinct()
+        for key in {row.deployment_id for row in lacking}
     )
-    for allocation in ended.iterator():
+    for allocation in lacking:
         folder = attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         (folder / MISSING).write_bytes(notice(f"log not kept: it was {NOT_HELD}")[2])

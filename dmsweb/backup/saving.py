@@ -19,7 +19,7 @@ from capabilities.rules.version import version
 from dmsweb.backup import archive, databases
 from dmsweb.backup.archive import Manifest
 from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, UPLOADS, VOLUMES, Contents, Rule, contents_of
-from dmsweb.backup.rows import image_files, upload_files
+from dmsweb.backup.rows import image_files, left_in_storage, upload_files
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backup.services import site_did
@@ -83,7 +83,7 @@ def gathered(
         "database": databases.vendor(),
         "migrations": schema.migrations(),
         "logs": LOGS in adding,
-        "left_out": [one for one in contents.left_out if one["what"] not in held],
+        "left_out": left_in_storage() + [one for one in contents.left_out if one["what"] not in held],
     }
     return manifest, files
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
+from minio import Minio
 
 from node.backup.models import BackupRepository
 from node.backup.rules.location import Location
@@ -109,3 +110,13 @@ def sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
     ]
     with _server([*apart, *server, "-p", f"127.0.0.1:{port}"], port):
         yield f"sftp://keeper@127.0.0.1:{port}/site", key, made.stdout
+
+
+@contextmanager
+def s3_bucket(folder: Path) -> Iterator[str]:
+    """Run MinIO; yield the address of a folder in a bucket that exists."""
+    with s3_server(folder) as address:
+        host, bucket, _ = address.removeprefix("s3:http://").split("/")
+        access_key, secret_key = S3_KEYS.values()
+        Minio(host, access_key=access_key, secret_key=secret_key, secure=False).make_bucket(bucket)
+        yield address

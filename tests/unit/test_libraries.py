@@ -16,7 +16,7 @@ from dmsweb.launch.bytecode import ROOMS
 
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.
-DOCUMENTED = {"_db", "_meta", "_state"}
+DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}
 # docs/development.md has the reason for each.
 EXCEPTIONS = {
     "workers/p2p/loop/broadcasts/reader.py",

@@ -17,6 +17,9 @@ LEFT_OUT = {
     "The walk invokes it once, before its first step.": """
         backup/set node/capability/set organisation/member organisation/new team/new token/new user/add
     """,
+    "It changes where files lie, and no row or right that the walk's model knows. Its own tests kill a move.": """
+        storage/move
+    """,
     "It changes which sites and nodes there are, or what they offer. The walk has two fixed ones.": """
         firewall/accept firewall/set node/drain node/onboarding/lending/pause node/onboarding/offboard
         node/onboarding/onboard node/peers/accept node/peers/block node/peers/connect node/peers/end node/peers/invite

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -23,10 +24,10 @@ from deployments.rules import states
 from node.models import Node
 from node.peers.rules.delivery import Unreachable
 from workers.runtime.alone import alone
-from workers.streams.log.storage import attempt_folder, keep_pieces
+from workers.storage.site.attempts import logs_fetch
+from workers.streams.log.storage import WHOLE, attempt_folder, keep_pieces
 
 logger = logging.getLogger(__name__)
-WHOLE = ".whole"
 MOST_BYTES = 4 * NUMBERS.stream_part_text_bytes
 LEAST_BYTES = NUMBERS.stream_part_bytes // 32
 # Error codes of a busy site.
@@ -120,7 +121,11 @@ def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -
 
 def whole(allocation: Allocation) -> bool:
     """Say whether the log of an ended allocation is stored here, as far as its site still had it."""
-    return (attempt_folder(allocation, allocation.attempt) / WHOLE).exists()
+    mark = attempt_folder(allocation, allocation.attempt) / WHOLE
+    if not mark.exists():
+        with suppress(Refusal):  # its site may still have it
+            logs_fetch(allocation)
+    return mark.exists()
 
 
 def comes(allocation: Allocation, now: datetime) -> bool:

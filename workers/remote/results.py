@@ -34,16 +34,20 @@ from node.machine.rules.quantities import show_bytes
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
+from node.wake import NETWORK, send
 from node.workers.stopping import leave_if_stopping
 from workers.remote.logs import comes as log_comes
 from workers.runtime.alone import alone
 from workers.storage.files.results import part_of, results_of
+from workers.storage.site import attempts
+from workers.storage.site.access import call, demand_mark
 from workers.streams.log.storage import OVER, RESULTS, attempt_folder
 from workers.streams.node import ask_node, on_other_node, read_stream
 from workers.streams.questions import Results, ResultsVersion
 
 logger = logging.getLogger(__name__)
 TEXTS_MAX = DUE_MAX = 1_000
+FETCH_STORED = "workers.tasks.storage.fetch_results"
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +166,13 @@ class AllocationResults:
         return part_of(path, place)
 
     def awaited(self, allocation: Allocation) -> bool:
-        """Say whether the results are still on their way to this node."""
+        """Say whether the results are still on their way to this node. Large ones in the storage begin theirs."""
+        if (
+            row := attempts.results_lacking(allocation)
+        ) and row.size_bytes > NUMBERS.storage_inline_max_bytes:
+            call(row.storage, [demand_mark])  # nobody shall wait for a storage that is away
+            send(FETCH_STORED, allocation.pk, queue=NETWORK)
+            return True
         return comes(allocation, timezone.now())
 
 
@@ -177,7 +187,8 @@ def comes(allocation: Allocation, now: datetime) -> bool:
     ):
         return False
     folder = attempt_folder(allocation, allocation.attempt)
-    return not ((folder / RESULTS).exists() or (folder / OVER).exists())
+    here = (folder / RESULTS).exists() or (folder / OVER).exists()
+    return not (here or allocation.attempt in attempts.stored(allocation, RESULTS))
 
 
 def awaited(allocation: Allocation) -> bool:

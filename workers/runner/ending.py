@@ -17,6 +17,8 @@ from deployments.rules.states import Desired
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
 from deployments.storage.secret.services import covers_of
 from node.machine.services.kept import REMOVE_UNWANTED
+from node.storage.rules import Kind
+from node.storage.selectors import storage_in_use, storage_place
 from node.wake import NETWORK, node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
@@ -108,12 +110,19 @@ def finish(job: Job, ending: Ending) -> Steps:
         return
     if allocation.declared.balanced or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
-    if on_worker_node() and allocation.declared.results:
+    if _site_takes_copy(allocation):
         send(KEEP_RESULTS, allocation.pk, queue=NETWORK)
     try:
         remove_unless_kept(allocation, executor_of(allocation))
     except ExecutorError as error:
         logger.warning("removing %s: %s; the comparison tries again", allocation.execution_id, error.detail)
+
+
+def _site_takes_copy(allocation: Allocation) -> bool:
+    """Say whether the site's worker has to fetch what an attempt has left, or to put it into the site's storage."""
+    if on_worker_node():
+        return bool(allocation.declared.results) or storage_place().kind is not Kind.HOME
+    return storage_in_use()
 
 
 def remove_soon(allocation: Allocation) -> None:

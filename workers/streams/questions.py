@@ -53,6 +53,14 @@ class LogFolder:
 
 
 @dataclass(frozen=True, slots=True)
+class KeptLog:
+    """The files with the log of an ended attempt, as an archive for the site's storage; nothing without a log."""
+
+    allocation: str
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True)
 class ResultsVersion:
     """The version and the size of the archive with the results. Without an archive the version is empty."""
 
@@ -108,6 +116,6 @@ class Secrets:
     allocation: str
 
 
-OneWay = LogText | LogPart | LogAttempts | LogFolder | ResultsVersion | Results | Chunks | Secrets
+OneWay = LogText | LogPart | LogAttempts | LogFolder | KeptLog | ResultsVersion | Results | Chunks | Secrets
 Question = OneWay | Exec | VolumeFiles | Port
 KINDS: Final[dict[str, type[Question]]] = {kind.__name__: kind for kind in get_args(Question)}

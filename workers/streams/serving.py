@@ -21,12 +21,15 @@ from workers.runtime.threads import in_thread
 from workers.storage.files.results import results_of
 from workers.storage.files.serving import chunks_for
 from workers.storage.secret.fetching import sealed_for_its_node
+from workers.storage.site.attempts import log_pack
+from workers.storage.site.objects import scratch
 from workers.streams import questions
 from workers.streams.channel import AsyncChannel, Channel, Closed
 from workers.streams.connection.source import AllocationConnections
 from workers.streams.connection.streams import Unconnected, splice
 from workers.streams.connection.transport import CarriedTransport
 from workers.streams.log.source import AllocationLogs
+from workers.streams.log.storage import attempt_folder
 from workers.streams.terminals import AllocationTerminals
 
 PIECE_BYTES: Final = 65_536
@@ -72,6 +75,8 @@ def _answer(channel: Channel, question: questions.OneWay) -> Iterable[bytes]:
             return _json(logs.attempts(allocation))
         case questions.LogFolder(allocation):
             return _json(logs.write(allocation))
+        case questions.KeptLog(allocation, attempt):
+            return _kept_log(_row(allocation), attempt)
         case questions.ResultsVersion(allocation):
             status = path.stat() if (path := results_of(_row(allocation))) else None
             return _json([str(status.st_mtime_ns), status.st_size] if status else ["", 0])
@@ -102,6 +107,13 @@ def _pieces(chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         for start in range(0, len(chunk), PIECE_BYTES):
             yield chunk[start : start + PIECE_BYTES]
+
+
+def _kept_log(allocation: Allocation, attempt: int) -> Iterator[bytes]:
+    with scratch() as file:
+        if log_pack(attempt_folder(allocation, attempt), file):
+            file.seek(0)
+            yield from iter(partial(file.read, PIECE_BYTES), b"")
 
 
 def _results(allocation: Allocation, offset: int) -> Iterator[bytes]:

@@ -10,6 +10,8 @@ from deployments.lifecycle.allocation.selectors import holder_of
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
 from deployments.services.series import series_wake
+from node.storage.selectors import current_storage, storage_in_use
+from node.storage.services import TEND
 from node.wake import NETWORK
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
@@ -17,6 +19,7 @@ from workers.remote.samples import RemoteSampler
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
 from workers.storage.files.results import KEEP_RESULTS
+from workers.storage.site import ended
 
 KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)
@@ -29,14 +32,21 @@ def keep_log(allocation_id: str) -> None:
     send_once(KEEP_RESULTS, allocation_id, queue=NETWORK)
     remote_logs.keep_if_due(allocation_id)
     _tell_array(allocation_id)
+    _store(allocation_id)
 
 
 @shared_task(name=KEEP_RESULTS)
 @COPYING(holder_of)
 def keep_results(allocation_id: str) -> None:
-    """Store the results of an allocation that has ended on another node or site."""
+    """Store the results of an allocation that has ended on another node or site, and fill the site's storage."""
     remote_results.fetch_if_due(allocation_id)
     _tell_array(allocation_id)
+    _store(allocation_id)
+
+
+def _store(allocation_id: str) -> None:
+    if storage_in_use():
+        ended.store_if_due(allocation_id)
 
 
 def _tell_array(allocation_id: str) -> None:
@@ -54,6 +64,12 @@ def logs() -> None:
         send_once(KEEP_LOG, key, queue=NETWORK)
     for key in remote_results.due(now):
         send_once(KEEP_RESULTS, key, queue=NETWORK)
+    if storage_in_use():
+        send_once(TEND, queue=NETWORK)
+        # A move takes the attempts that have ended before it.
+        if (storage := current_storage()) and storage.filled and not storage.fault:
+            for key in ended.due(now):
+                send_once(KEEP_RESULTS, key, queue=NETWORK)
 
 
 @shared_task

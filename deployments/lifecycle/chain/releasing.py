@@ -32,6 +32,7 @@ from deployments.rules.states import TaskState
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.timeline import announce, begun_at, record
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
+from node.storage.rules import UNAVAILABLE
 from node.wake import wake
 
 # Stores the results of allocations, each below its folder, as one bundle of an owner. Returns its digest.
@@ -57,6 +58,8 @@ def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
     except Refusal as refusal:
         if refusal.code in PASSING:
             _say(waiter, f"it waits for room: {refusal.detail}")
+        elif refusal.code == UNAVAILABLE:
+            _say(waiter, f"it waits: {refusal.detail}")
         else:
             _fail(waiter, f"it cannot start: {refusal.detail}")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from django.conf import settings
 from pydantic import Field
 
 from capabilities.rules.product import DMS
@@ -12,7 +11,8 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.pages.form.draft import Draft, in_fields, named, offered, renewed
 from deployments.selectors import visible_to
 from deployments.spec.template.catalogue import Card
-from deployments.spec.template.library import OWN, cards, matching
+from deployments.spec.template.folder import own_folder
+from deployments.spec.template.library import cards, matching
 from deployments.spec.template.rules import Kind, Template, some_of
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -94,7 +94,7 @@ def templates_list(call: Call, request: TemplatesRequest) -> TemplatesResponse:
     if request.name:
         template = _template(request.name)
         return TemplatesResponse(templates=[_view(Card.of(template), template)])
-    ours, matches = offered(), matching(cards(settings.DMS_HOME.path(OWN)), request.search)
+    ours, matches = offered(), matching(cards(own_folder()), request.search)
     listed = (card for card in matches if request.group.lower() in ("", card.group))
     return TemplatesResponse(templates=[_view(card, ours.get(card.name)) for card in listed])
 
@@ -138,7 +138,7 @@ def _template(name: str) -> Template:
     if template := named(name):
         return template
     refusal = not_found("template", name)
-    similar = [card.name for card in matching(cards(settings.DMS_HOME.path(OWN)), name)]
+    similar = [card.name for card in matching(cards(own_folder()), name)]
     refusal.hint = f"the site has {some_of(similar)}" if similar else f"{DMS} site template show lists all"
     raise refusal
 

@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 
-from django.conf import settings
 from django.http import QueryDict
 
 from capabilities.models import Identity
@@ -22,7 +21,8 @@ from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.model import SLEEP_AFTER
 from deployments.spec.ensemble.text.editing import data_of, top_of, with_values
 from deployments.spec.template.compose.filling import Filled, Verdict, filled, verdict_of
-from deployments.spec.template.library import FIRST, OWN, template_named, templates
+from deployments.spec.template.folder import own_folder
+from deployments.spec.template.library import FIRST, template_named, templates
 from deployments.spec.template.origin import origin_line, origin_of
 from deployments.spec.template.rules import FOLDER, Kind, Template, fill, read
 
@@ -34,12 +34,12 @@ FORM, TEXT = "form", "text"
 
 def offered() -> dict[str, Template]:
     """Return the templates by name, also the site's own."""
-    return templates(settings.DMS_HOME.path(OWN))
+    return templates(own_folder())
 
 
 def named(name: str) -> Template | None:
     """Return a template, also one of a catalogue."""
-    return template_named(settings.DMS_HOME.path(OWN), name)
+    return template_named(own_folder(), name)
 
 
 @dataclass(frozen=True)

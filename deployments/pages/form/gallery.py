@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from django.conf import settings
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
 from django.http import Http404, HttpRequest, HttpResponse
@@ -15,7 +14,8 @@ from django.views.decorators.http import require_safe
 from deployments.access.browse.answers import ALONE
 from deployments.pages.form.page import ICONS
 from deployments.spec.template.catalogue import LOGO_TYPES
-from deployments.spec.template.library import OWN, cards, logo_file, matching
+from deployments.spec.template.folder import own_folder
+from deployments.spec.template.library import cards, logo_file, matching
 
 CARDS_A_PAGE: Final = 48
 
@@ -25,7 +25,7 @@ CARDS_A_PAGE: Final = 48
 def gallery(request: HttpRequest) -> HttpResponse:
     """Show the templates that match a search, by groups."""
     search, group = request.GET.get("q", "")[:200], request.GET.get("group", "")
-    matches = matching(cards(settings.DMS_HOME.path(OWN)), search)
+    matches = matching(cards(own_folder()), search)
     shown = [(card, ICONS.get(card.name, "box")) for card in matches if group in ("", card.group)]
     context = {
         "search": search,
@@ -42,7 +42,7 @@ def gallery(request: HttpRequest) -> HttpResponse:
 @login_required
 def logo(request: HttpRequest, catalogue: str, name: str) -> HttpResponse:
     """Return a logo. An SVG can have scripts and links, so a browser may use it only as a picture."""
-    if (file := logo_file(settings.DMS_HOME.path(OWN), catalogue, name)) is None:
+    if (file := logo_file(own_folder(), catalogue, name)) is None:
         raise Http404
     headers = {
         "Content-Security-Policy": f"{ALONE}; style-src 'unsafe-inline'; img-src data:",

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlencode
 
-from django.conf import settings
 from django.http import HttpRequest
 from django.utils import timezone
 
@@ -28,7 +27,8 @@ from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.keywords import keywords
 from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
-from deployments.spec.template.library import FIRST, OWN, catalogued
+from deployments.spec.template.folder import own_folder
+from deployments.spec.template.library import FIRST, catalogued
 from deployments.spec.template.rules import FOLDER, MORE, Field, Kind, Template
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import names_there
@@ -147,7 +147,7 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "tiles": tiles[:TILES],
         "more_tiles": tiles[TILES:],
         "more_count": sum(not tile.template.catalogue for tile in tiles)
-        + len(catalogued(settings.DMS_HOME.path(OWN)))
+        + len(catalogued(own_folder()))
         - TILES,
         "may_deploy": may(identity, NEW),
         "may_array": may(identity, ARRAY_NEW),

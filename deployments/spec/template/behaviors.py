@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from django.conf import settings
 from pydantic import Field
 
 from deployments.spec.formats.repository import ADDRESS_MAX
-from deployments.spec.template.library import OWN
+from deployments.spec.template.folder import changed_folder, own_folder
 from deployments.spec.template.services import Source, document, source_add, source_remove, sources
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
@@ -49,7 +48,7 @@ def _answer(source: Source) -> TemplateSource:
 @behavior("/dms/node/template/list", request=Empty, response=TemplateListResponse)
 def template_list(call: Call, request: Empty) -> TemplateListResponse:
     """List the Git repositories from which the site has templates."""
-    return TemplateListResponse(sources=[_answer(one) for one in sources(settings.DMS_HOME.path(OWN))])
+    return TemplateListResponse(sources=[_answer(one) for one in sources(own_folder())])
 
 
 @behavior(
@@ -61,7 +60,8 @@ def template_list(call: Call, request: Empty) -> TemplateListResponse:
 )
 def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
     """Offer the templates of a Git repository on the page "New deployment", or bring them up to date."""
-    return _answer(source_add(settings.DMS_HOME.path(OWN), request.address, call.invoker))
+    with changed_folder() as own:
+        return _answer(source_add(own, request.address, call.invoker))
 
 
 @behavior(
@@ -73,4 +73,5 @@ def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
 )
 def template_remove(call: Call, request: TemplateRemoveRequest) -> TemplateSource:
     """Remove the templates of a repository from the site. Deployments stay."""
-    return _answer(source_remove(settings.DMS_HOME.path(OWN), request.name))
+    with changed_folder() as own:
+        return _answer(source_remove(own, request.name))

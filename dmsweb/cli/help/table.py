@@ -94,6 +94,7 @@ VERBS: Final = {
     "stats": "deployment.stats:stats",
     "status": "launch.site:status",
     "stop": "deployment.control:stop",
+    "storage": "node.storage:storage",
     "subnet": "port.subnet:subnet",
     "team": "accounts.team:team",
     "template": "node.template:template",
@@ -155,7 +156,8 @@ NOUNS: Final = {
     "activity": Noun("Show who did what, and your notices.", "notice", own="audit"),
     "site": Noun(
         "Show whether the site runs. Stop, install, upgrade, back up or restore it.",
-        "status down demo install upgrade uninstall backup backups restore template logger logout completion version",
+        "status down demo install upgrade uninstall backup backups restore storage template logger logout completion "
+        "version",
         default="status",
     ),
 }

@@ -25,6 +25,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_WORKER_PROCESSES", "its workers, up to 64"),
         V("DMS_READY_TIMEOUT_S", "A start fails after this time without progress."),
         V("DMS_HOME_MIN_FREE_BYTES", "With less free disk, the node takes no new work."),
+        V("DMS_STORAGE_ANSWER_S", "The [site's storage](site-storage.md) counts as silent after this time."),
     ],
     "Address and TLS": [
         V(

@@ -46,6 +46,8 @@ A: /dms/user/invitation/list /dms/user/invitation/revoke /dms/user/invite /dms/u
 A: /dms/user/machine
 A: /dms/backup/set /dms/backup/remove
 OP: /dms/backup/status /dms/backup/start /dms/backup/prove
+A: /dms/storage/move
+OP: /dms/storage/status
 A: /dms/site/settings/get /dms/site/settings/set
 A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start

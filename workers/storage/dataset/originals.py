@@ -20,6 +20,7 @@ from deployments.spec.formats.archives import opened
 from deployments.storage.dataset.selectors import digests_mounted
 from deployments.storage.dataset.services import demand_publishable, room_for, version_set
 from node.models import Volume
+from node.storage.services import group_drop
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.dataset.store import DatasetStore
@@ -67,6 +68,8 @@ def tend(owner_id: int) -> None:
     if kept := set(versions.exclude(digest="").values_list("digest", flat=True)):
         store.clean(kept, 0)
     else:
+        if stored := store.stored:
+            group_drop(stored.group)
         shutil.rmtree(store.root, ignore_errors=True)
     Volume.objects.filter(owner=owner, name=store.root.name).update(measured_at=None)
 

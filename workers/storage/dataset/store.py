@@ -23,7 +23,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import DatasetVersion
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, digest_of
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, text_of
-from workers.storage.files.store import INDEX, TREE, Absent, Store
+from workers.storage.files.store import INDEX, TREE, Store
 from workers.storage.files.trees import tree_of
 from workers.storage.volume.folders import owner_folder
 
@@ -42,10 +42,6 @@ class DatasetStore(Store):
     def copies(cls, site_did: str) -> DatasetStore:
         """Return the store of this machine's copies for a site."""
         return cls(owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
-
-    def digests(self) -> list[str]:
-        """Return the bundles that are here, whole or not."""
-        return self._bundles()
 
     def tree(self, digest: str) -> Path:
         """Return the folder of a complete bundle, and keep nothing else of its files. Raise Absent or Unfit."""
@@ -69,10 +65,10 @@ class DatasetStore(Store):
                     self._chunk(chunk).unlink(missing_ok=True)
         return tree
 
-    def read(self, digest: str) -> bytes:
-        """Return a chunk, from its own file or from a tree. Raise Absent if it is missing or damaged."""
-        with suppress(Absent):
-            return super().read(digest)
+    def _read_here(self, digest: str) -> bytes | None:
+        """Return a chunk, from its own file or from a tree."""
+        if (own := super()._read_here(digest)) is not None:
+            return own
         for places in self.root.glob(f"bundles/*/{PLACES}"):
             with (
                 suppress(OSError, sqlite3.Error),
@@ -83,7 +79,7 @@ class DatasetStore(Store):
                         data = os.pread(file.fileno(), BUNDLE_CHUNK_BYTES, at)
                     if digest_of(data) == digest:
                         return data
-        raise Absent(digest)
+        return None
 
     def drop(self, digest: str) -> None:
         """Delete a bundle."""

@@ -9,21 +9,27 @@ from django.conf import settings
 from capabilities.rules.numbers import NUMBERS
 from deployments.storage.files.services import files_in_use, files_kept
 from node.selectors import local_node
+from node.storage.rules import UPLOADS
+from node.storage.selectors import storage_in_use, stored_groups
 from workers.images.cleaning import bytes_lacking
 from workers.storage.files.store import Store, stores
+from workers.storage.site.chunks import root_of
 
 _due = 0.0
 
 
 def clean_if_due() -> None:
-    """Clean all stores on this machine, from time to time."""
+    """Clean all stores on this machine and in the site's storage, from time to time."""
     global _due
     if time.monotonic() < _due:
         return
     _due = time.monotonic() + NUMBERS.files_clean_s
-    if found := [Store(folder) for folder in stores(settings.DMS_HOME.root)]:
+    folders = set(stores(settings.DMS_HOME.root))
+    if storage_in_use():
+        folders.update(map(root_of, stored_groups(UPLOADS)))
+    if folders:
         used, kept = files_in_use(), files_kept()
-        for store in found:
+        for store in map(Store, folders):
             store.clean(used | kept, NUMBERS.files_kept_s)
             if kept - used and _is_short(store):
                 store.clean(used, NUMBERS.files_kept_s)

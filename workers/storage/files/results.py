@@ -39,10 +39,11 @@ from node.machine.rules.quantities import show_bytes
 from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
 from workers.storage.files.held import size_of
+from workers.storage.site.attempts import results_fetch
 from workers.streams.log.storage import RESULTS, attempt_folder, kept_attempts
 
 logger = logging.getLogger(__name__)
-# The task of the host node that brings the results of another node home.
+# The task of the host node that brings the results of another node home, and fills the site's storage.
 KEEP_RESULTS: Final = "workers.tasks.streams.keep_results"
 # An engine that does not answer is asked so often.
 TRIES: Final = 3
@@ -53,7 +54,11 @@ SKIPPED_MAX_BYTES: Final = 128 << 30
 
 
 def results_of(allocation: Allocation) -> Path | None:
-    """Return the archive with the results of the newest attempt that has any; None if they are not on this node."""
+    """Return the archive with the results of the newest attempt that has any; None if they are not on this node.
+
+    Those that only the site's storage has come from there. Raise Refusal if it does not give them.
+    """
+    results_fetch(allocation)
     for attempt in reversed(kept_attempts(allocation)):
         path = attempt_folder(allocation, attempt) / RESULTS
         if path.exists():

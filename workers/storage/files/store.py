@@ -9,6 +9,8 @@
 
 The folder lies among the owner's volumes, so that it is measured, listed and counted like one. No workload can mount it
 by its name, which begins with a dot. Owners share no chunks: whoever guesses a digest learns nothing.
+
+If the site has a storage, the folder is a cache: a chunk is there before it is confirmed, and a miss reads from there.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, siz
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
 from node.volume.people import keeper_parts
 from node.workers.stopping import leave_if_stopping
+from workers.storage.site.chunks import StoredChunks
 from workers.storage.volume.folders import owner_folder
 
 INDEX, TREE = "index", "tree"
@@ -69,6 +72,11 @@ class Store:
         return cls(own, whole)
 
     @property
+    def stored(self) -> StoredChunks | None:
+        """Its part of the site's storage. A move may begin at any time, so each call asks anew."""
+        return StoredChunks.behind(self.root)
+
+    @property
     def web(self) -> Path:
         """The folder of downloaded files."""
         return self.root / "web"
@@ -98,7 +106,8 @@ class Store:
                 os.utime(self._chunk(digest))
             except FileNotFoundError:
                 found.append(digest)
-        return found
+        there = stored.sizes(found) if found and (stored := self.stored) else {}
+        return [digest for digest in found if digest not in there]
 
     def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
         """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
@@ -111,7 +120,10 @@ class Store:
     def add_all(self, chunks: Sequence[bytes]) -> list[str]:
         """Store chunks and return their digests. If the owner has no room for all, none is stored."""
         digests = [digest_of(data) for data in chunks]
-        self._keep(dict(zip(digests, chunks, strict=True)))
+        named = dict(zip(digests, chunks, strict=True))
+        self._keep(named)
+        if named and (stored := self.stored):
+            stored.add(named, named.__getitem__)
         return digests
 
     def _keep(self, chunks: Mapping[str, bytes]) -> None:
@@ -127,14 +139,23 @@ class Store:
     def read(self, digest: str) -> bytes:
         """Return a chunk; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
         leave_if_stopping()  # every long copy of files passes here
+        data = self._read_here(digest)
+        if data is None and (stored := self.stored) and (data := stored.read(digest)) is not None:
+            with written(self._chunk(digest)) as file:
+                _write(file, data)
+        if data is None:
+            raise Absent(digest)
+        return data
+
+    def _read_here(self, digest: str) -> bytes | None:
         place = self._chunk(digest)
         try:
             data = place.read_bytes()
         except FileNotFoundError:
-            raise Absent(digest) from None
+            return None
         if digest_of(data) != digest:
             place.unlink(missing_ok=True)
-            raise Absent(digest)
+            return None
         return data
 
     def bundle(self, digest: str) -> Bundle:
@@ -149,20 +170,45 @@ class Store:
 
     def complete(self, digest: str) -> Bundle:
         """Check that a bundle is here with all its chunks, and keep it. Raise Absent or Unfit."""
-        bundle = self.bundle(digest)
+        bundle, stored = self.bundle(digest), self.stored
+        elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
         for chunk, size in sized_chunks(self.entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
                 status = self._chunk(chunk).stat()
             except FileNotFoundError:
-                raise Absent(chunk) from None
+                if stored is None:
+                    raise Absent(chunk) from None
+                elsewhere[chunk] = size
+                continue
             if status.st_size != size:
                 self._chunk(chunk).unlink(missing_ok=True)
                 raise Absent(chunk)
+        index = b"".join(sorted(names))
+        if stored:
+            sizes = stored.sizes(elsewhere)
+            for chunk, size in elsewhere.items():
+                if sizes.get(chunk) != size:
+                    raise Absent(chunk)
+            self._share(stored, digest, index)
         with written(self.place(digest) / INDEX) as file:
-            _write(file, b"".join(sorted(names)))
+            _write(file, index)
+        if stored is None:
+            self.share(digest)  # a move that has begun meanwhile may have passed this store
         return bundle
+
+    def share(self, digest: str, *, again: bool = False) -> None:
+        """Give the site's storage a complete bundle that it lacks. `again`: also look for each chunk of one it has."""
+        if (stored := self.stored) and (again or not stored.lists(digest)):
+            with _index(self.place(digest) / INDEX) as index:
+                if index:
+                    self._share(stored, digest, index[:], used=False)
+
+    def _share(self, stored: StoredChunks, digest: str, index: bytes, *, used: bool = True) -> None:
+        stored.add(_names(index), self.read)
+        if not (stored.has(digest) if used else stored.lists(digest)):
+            stored.add_bundle(digest, index)
 
     def verify(self, digest: str) -> None:
         """Read all chunks of a bundle; raise Absent for the first that is missing or damaged."""
@@ -189,17 +235,26 @@ class Store:
 
     def has(self, digest: str) -> bool:
         """Say whether a complete bundle is here, and keep it for a while."""
+        is_stored = bool((stored := self.stored) and stored.has(_named(digest)))
         try:
             os.utime(self.place(digest) / INDEX)
         except FileNotFoundError:
+            return is_stored and self._index_fetch(digest)
+        return True
+
+    def _index_fetch(self, digest: str) -> bool:
+        """Bring the index of a bundle from the site's storage; its chunks come when somebody reads them."""
+        if not (stored := self.stored) or not (index := stored.index(digest)):
             return False
+        with written(self.place(digest) / INDEX) as file:
+            _write(file, index)
         return True
 
     def files_of(self, digest: str) -> list[Path]:
         """Return the files that make up a bundle in this store; none if it is not here with all its chunks."""
         place = self.place(digest) / INDEX
         with _index(place) as index:
-            chunks = [self._chunk(index[at : at + RAW].hex()) for at in range(0, len(index), RAW)]
+            chunks = [self._chunk(name) for name in _names(index)]
         return [*chunks, place] if chunks and all(chunk.exists() for chunk in chunks) else []
 
     def holds(self, digest: str, chunk: str) -> bool:
@@ -213,7 +268,7 @@ class Store:
 
     def trees(self) -> list[Path]:
         """Return the trees of the bundles, the last used first."""
-        names = sorted(self._bundles(), key=lambda name: -_asked_at(self.place(name) / INDEX))
+        names = sorted(self.digests(), key=lambda name: -_asked_at(self.place(name) / INDEX))
         return [tree for name in names if (tree := self.place(name) / TREE).exists()]
 
     def drop_chunks(self, digest: str) -> None:
@@ -229,11 +284,14 @@ class Store:
     def take(self, other: Path, digest: str) -> None:
         """Get a complete bundle from the store in the folder `other`. Both then share the chunks on the disk."""
         store = Store(other)
+        store.has(digest)  # only the site's storage may have its index
         with _index(store.place(digest) / INDEX) as index:
-            names = [index[at : at + RAW].hex() for at in range(0, len(index), RAW)]
+            names = _names(index)
         for chunk in names:
             place = self._chunk(chunk)
             if not place.exists():
+                if not store._chunk(chunk).exists():
+                    store.read(chunk)  # from the site's storage
                 self._count(store._chunk(chunk).stat().st_size)
                 place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with suppress(FileExistsError):
@@ -245,8 +303,10 @@ class Store:
 
         `older_s`: for how many seconds.
         """
-        before = time.time() - older_s
-        for name in self._bundles():
+        before, stored = time.time() - older_s, self.stored
+        if stored:
+            used = {*used, *self._stored_bundles_clean(stored, used, before)}
+        for name in self.digests():
             if name not in used and _asked_at(self.place(name) / INDEX) < before:
                 (self.place(name) / INDEX).unlink(missing_ok=True)
                 shutil.rmtree(self.place(name), ignore_errors=True)
@@ -264,14 +324,28 @@ class Store:
                         size += status.st_size
                     else:
                         path.unlink()
+            if stored:
+                stored.drop_chunks(lambda chunk: any(_lists(index, chunk) for index in kept), before)
         if self.root.exists():
-            self._count(size, anew=True)
+            self._count(max(size, stored.size_bytes) if stored else size, anew=True)
+
+    def _stored_bundles_clean(self, stored: StoredChunks, used: Collection[str], before: float) -> list[str]:
+        """Drop unused bundles from the site's storage. Return the others, whose indexes are here afterwards."""
+        staying = []
+        for name, asked_at in stored.bundles().items():
+            index = self.place(name) / INDEX
+            if name in used or _asked_at(index) >= before or not stored.drop_bundle(name, before):
+                staying.append(name)
+                if not index.exists() and self._index_fetch(name):
+                    os.utime(index, (asked_at, asked_at))
+        return staying
 
     def _indexes(self, stack: ExitStack, but: str = "") -> list[Index]:
-        names = [name for name in self._bundles() if name != but]
+        names = [name for name in self.digests() if name != but]
         return [stack.enter_context(_index(self.place(name) / INDEX)) for name in names]
 
-    def _bundles(self) -> list[str]:
+    def digests(self) -> list[str]:
+        """Return the bundles that are here, whole or not."""
         try:
             return [path.name for path in (self.root / "bundles").iterdir() if is_digest(path.name)]
         except FileNotFoundError:
@@ -286,7 +360,7 @@ class Store:
         file = os.open(self.root / "size", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
-            before = 0 if anew else int(os.pread(file, 20, 0) or 0)
+            before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
             held = before + self._size_of_others()
             if not anew and held + size > NUMBERS.files_of_owner_max_bytes:
                 most = NUMBERS.files_of_owner_max_bytes
@@ -299,6 +373,10 @@ class Store:
             os.pwrite(file, f"{before + size:<20}".encode(), 0)
         finally:
             os.close(file)
+
+    def _stored_bytes(self) -> int:
+        """Return what counts for the owner's limit in a home that has none of their files yet."""
+        return stored.size_bytes if (stored := self.stored) else 0
 
 
 def stores(home: Path) -> list[Path]:
@@ -316,6 +394,10 @@ def _index(path: Path) -> Iterator[Index]:
         return
     with file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as names:
         yield names
+
+
+def _names(index: Index) -> list[str]:
+    return [index[at : at + RAW].hex() for at in range(0, len(index), RAW)]
 
 
 def _lists(index: Index, chunk: str) -> bool:

@@ -25,6 +25,7 @@ import psutil
 from deployments.rules.host_paths import means_engine
 from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
+from node.storage.rules import UPLOADS
 from node.volume.people import folder_name
 from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, ExecutorError
@@ -132,6 +133,11 @@ def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str =
     If it `replaces` another volume, it takes the name of that one, whose folder is renamed instead.
     """
     path = folder_of(home, folder, name)
+    if name == FILES_VOLUME:
+        # Imported here, because `doctor` loads this module without Django.
+        from node.storage.services import group_drop
+
+        group_drop(f"{UPLOADS}/{folder}")
     if replaces and os.path.lexists(path):
         final = folder_of(home, folder, replaces)
         set_aside(home, folder, replaces, new_name)

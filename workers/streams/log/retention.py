@@ -11,10 +11,15 @@ from datetime import datetime
 from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.times import NS
 from deployments.models import Deployment
 from deployments.rules import states
+from node.storage.rules import DEPLOYMENTS
+from node.storage.selectors import storage_in_use, stored_files
+from node.storage.services import files_drop, group_drop
 from node.workers.rules import on_worker_node
-from workers.streams.log.storage import OVER, PREFIX, RESULTS, root
+from workers.storage.site.attempts import group_of, path_of
+from workers.streams.log.storage import COPY, OVER, PREFIX, RESULTS, root
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
@@ -55,10 +60,13 @@ def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int
 def folder_remove(deployment_id: str) -> None:
     """Remove a deployment's folder with all its logs. Harmless when it does not exist."""
     shutil.rmtree(root() / deployment_id, ignore_errors=True)
+    group_drop(group_of(deployment_id))
 
 
 def sweep(now: datetime) -> int:
     """Remove logs of deleted deployments, too old ones, and the oldest if there are too many; return the number."""
+    if storage_in_use():
+        _storage_sweep(now)
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
@@ -81,13 +89,49 @@ def sweep(now: datetime) -> int:
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         logger.info("removing the results %s", one.path)
-        one.path.unlink(missing_ok=True)
-        one.path.with_name(OVER).touch()  # or results from elsewhere would come again
+        _results_remove(one.path)
     for one in too_much(ended, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
         logger.info("removing the stored log %s", one.path)
         _log_remove(one.path)
         gone += 1
     return gone
+
+
+def _storage_sweep(now: datetime) -> None:
+    """Apply the same limits to the site's storage. The copy in the home goes too, or it would be stored again."""
+    files = {path_of(file): file for file in stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
+    names = {path: path.relative_to(root()).parts[0] for path in files}
+    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at").in_bulk(
+        set(names.values())
+    )
+    for name in set(names.values()) - rows.keys():
+        folder_remove(name)
+    ended = [
+        Kept(path, file.modified_ns / NS, file.size_bytes, row.owner_id, row.is_array_task)
+        for path, file in files.items()
+        if (row := rows.get(names[path])) and row.status in states.TERMINAL and row.asleep_at is None
+    ]
+    late = now.timestamp() - NUMBERS.remote_logs_late_s
+    logs = [kept for kept in ended if kept.path.name != RESULTS]
+    # The orchestrator of a job may not have fetched its results yet.
+    results = [
+        kept
+        for kept in ended
+        if kept.path.name == RESULTS and (kept.at < late or not rows[names[kept.path]].site)
+    ]
+    limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
+    for kept in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
+        _results_remove(kept.path)
+        files_drop(stored_files(files[kept.path].group).filter(name=files[kept.path].name))
+    for kept in too_much(logs, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
+        _log_remove(kept.path.parent)
+        files_drop(stored_files(files[kept.path].group).filter(name=files[kept.path].name))
+
+
+def _results_remove(path: Path) -> None:
+    path.unlink(missing_ok=True)
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path.with_name(OVER).touch()  # or results from elsewhere would come again
 
 
 def _log_remove(folder: Path) -> None:
@@ -111,7 +155,7 @@ def _attempts(folder: Path, owner: int) -> Iterator[Kept]:
         )
         for one in found:
             inside = [path for path in one.rglob("*") if path.is_file() and not path.is_symlink()]
-            files = [path.stat() for path in inside if path.name not in OF_RESULTS]
+            files = [path.stat() for path in inside if path.name not in (*OF_RESULTS, COPY)]
             if files:
                 yield Kept(
                     one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files), owner

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
 
+from django.utils import timezone
+
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, unpack
@@ -25,8 +27,10 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.secrets import secrets_of
 from deployments.storage.secret.rules.masking import shown
 from deployments.storage.secret.services import covers_of
+from node.workers.selectors import away_reasons
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.remote import logs
+from workers.storage.site.attempts import LOG, has_copy, logs_fetch, stored
 from workers.streams import questions
 from workers.streams.log import files
 from workers.streams.log.reader import begin, read
@@ -54,9 +58,10 @@ class AllocationLogs:
         """Yield chunks; see `deployments.outside.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = log_holder(allocation, query)
-        if on_other_node(allocation.node):
+        if _only_on_its_node(allocation, query):
             asked = questions.LogText(allocation.pk, query, notices_apart=tell is not None)
             return _until_lost(read_stream(allocation.node, asked, stopped, tell), tell)
+        _fetch(allocation, query)
         if site_of(allocation):
             batches = self._of_site(allocation, query, stopped)
         else:
@@ -77,11 +82,12 @@ class AllocationLogs:
         """Return the next pieces; see `deployments.outside.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = log_holder(allocation, query)
-        if on_other_node(allocation.node):
+        if _only_on_its_node(allocation, query):
             asked = questions.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
             part = questions.PartOfLog(**json.loads(ask_node(allocation.node, asked)))
             cursor.go_to(Cursor.parse(part.cursor))
             return LogChunk(unpack(part.data, 4 * NUMBERS.stream_part_text_bytes), part.end)
+        _fetch(allocation, query)
         if not query.attempt or not cursor.attempt:
             query = self._resolved(allocation, query)
         else:
@@ -115,14 +121,14 @@ class AllocationLogs:
     def attempts(self, allocation_id: str) -> list[int]:
         """Return the attempts whose logs can be read, oldest first."""
         allocation = Allocation.objects.select_related("node").get(pk=allocation_id)
-        if on_other_node(allocation.node):
+        if _only_on_its_node(allocation, LogQuery()):
             numbers: list[int] = json.loads(ask_node(allocation.node, questions.LogAttempts(allocation.pk)))
             return numbers
         # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
         earlier = earlier_instances(allocation).values_list("attempt", flat=True)
         kept = (
             number
-            for number in kept_attempts(allocation)
+            for number in (*kept_attempts(allocation), *stored(allocation, LOG))
             if allocation.current or number <= allocation.attempt
         )
         return sorted({*earlier, *kept, allocation.attempt} - {0})
@@ -130,8 +136,9 @@ class AllocationLogs:
     def write(self, allocation_id: str) -> str:
         """Write both streams to files as they are now, and return their folder."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
-        if on_other_node(allocation.node):
+        if _only_on_its_node(allocation, LogQuery()):
             return str(json.loads(ask_node(allocation.node, questions.LogFolder(allocation.pk))))
+        _fetch(allocation, LogQuery())
         over = allocation.status in states.ALLOCATION_TERMINAL
         if site_of(allocation) and not (over and logs.whole(allocation)):
             logs.keep(allocation)
@@ -230,6 +237,30 @@ class AllocationLogs:
             wanted = allocation.attempt
             if done:
                 yield wanted, [notice(f"attempt {wanted} begins")]
+
+
+def _only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:
+    """Say whether another node of the site has to be asked, because the site has no copy of the log."""
+    if not on_other_node(allocation.node):
+        return False
+    number = allocation.attempt - 1 if query.attempt == PREVIOUS else query.attempt or allocation.attempt
+    ended = number < allocation.attempt or allocation.status in states.ALLOCATION_TERMINAL
+    if not ended:
+        return True
+    if has_copy(allocation, number):
+        return False
+    # The last attempt of a lost node has no copy. Without a number, an earlier one is better than a refusal.
+    earlier = not query.attempt and any(attempt < number for attempt in stored(allocation, LOG))
+    return not (earlier and away_reasons(allocation.node_id, timezone.now()))
+
+
+def _fetch(allocation: Allocation, query: LogQuery) -> None:
+    """Bring the logs that only the site's storage has. The log of a running attempt does not depend on that."""
+    try:
+        logs_fetch(allocation)
+    except Refusal:
+        if query.attempt or allocation.status in states.ALLOCATION_TERMINAL:
+            raise
 
 
 def _until_lost(chunks: Iterator[bytes], tell: Tell | None) -> Iterator[bytes]:

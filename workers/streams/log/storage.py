@@ -34,6 +34,10 @@ PREFIX = "attempt-"
 RESULTS = "results.tar"
 # This file says that no results will come from another node or site.
 OVER = ".results-over"
+# This file says that all of a log has come from another site.
+WHOLE = ".whole"
+# This file says that a log has come from another node, or from the site's storage.
+COPY = ".copy"
 
 
 def root() -> Path:
@@ -129,6 +133,25 @@ def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[Pie
             shutil.rmtree(fresh, ignore_errors=True)
         _lead(folder, max(kept_attempts(allocation)))
         _drop_oldest(allocation)
+
+
+@contextlib.contextmanager
+def replacing(target: Path) -> Iterator[Path]:
+    """Give an empty folder for the copy of a log. Its files then replace those in the folder of an attempt."""
+    with _locked(target.parent) as folder:
+        fresh = target / ".new"
+        shutil.rmtree(fresh, ignore_errors=True)
+        fresh.mkdir(mode=0o700, parents=True)
+        try:
+            yield fresh
+            # The newest file comes last, so that a copy that was killed does not look up to date.
+            for path in sorted(fresh.iterdir(), key=lambda path: path.stat().st_mtime_ns):
+                path.replace(target / path.name)
+        finally:
+            shutil.rmtree(fresh, ignore_errors=True)
+        (target / COPY).touch()
+        if not (folder / "stdout.log").exists():
+            _lead(folder, int(target.name.removeprefix(PREFIX)))
 
 
 def _keep(allocation: Allocation, folder: Path) -> None:

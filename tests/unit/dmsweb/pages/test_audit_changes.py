@@ -32,6 +32,7 @@ NOT_RECORDED = {
     "capabilities": {"auditentry", "auditseal", "identity"},
     "node": {
         "benchmarkrun",
+        "storedfile",
         "delivery",
         "foreigncontainer",
         "networkhost",

@@ -1,0 +1,34 @@
+"""The folder of the site's own templates. With a storage, the one in the home is a copy."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+
+from django.conf import settings
+
+from capabilities.rules.refusal import Refusal
+from deployments.outside import OUTSIDE
+from deployments.spec.template.library import OWN
+
+logger = logging.getLogger(__name__)
+
+
+def own_folder() -> Path:
+    """Return the folder for reading. While the storage is away, pages offer the templates that the home has."""
+    try:
+        if OUTSIDE.templates:
+            OUTSIDE.templates.fetch()
+    except Refusal as refusal:
+        logger.warning("fetching the templates: %s", refusal.detail)
+    folder: Path = settings.DMS_HOME.path(OWN)
+    return folder
+
+
+@contextmanager
+def changed_folder() -> Iterator[Path]:
+    """Give the folder for a change. Raise Refusal if the site's storage does not take it."""
+    with OUTSIDE.templates.changing() if OUTSIDE.templates else nullcontext():
+        yield settings.DMS_HOME.path(OWN)

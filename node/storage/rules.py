@@ -1,0 +1,68 @@
+"""The address of a storage, and the names of the objects in it."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from capabilities.rules.refusal import Refusal
+from node.backup.rules import location
+
+HOME: Final = "home"
+FORMS: Final = f"write {HOME}, /a/folder or s3:https://HOST/BUCKET"
+# The groups of stored files begin with these words.
+UPLOADS, DATASETS, DEPLOYMENTS, TEMPLATES = "uploads", "datasets", "deployments", "templates"
+# The code of the refusal when the storage is silent, or refuses.
+UNAVAILABLE: Final = "storage_unavailable"
+UNSAFE: Final = re.compile(rb"[^A-Za-z0-9._/-]")
+STEP_MAX: Final = 200
+
+
+class Kind(StrEnum):
+    """The kinds of places that hold the site's files."""
+
+    HOME = "home"
+    FOLDER = "folder"
+    S3 = "s3"
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Where a storage is. `path` is the folder, or the bucket with its prefix. `moving`: a move there is unfinished."""
+
+    kind: Kind = Kind.HOME
+    path: str = ""
+    endpoint: str = ""
+    moving: bool = False
+
+    @property
+    def address(self) -> str:
+        """The place as people write it."""
+        return f"s3:{self.endpoint}/{self.path}" if self.kind is Kind.S3 else self.path or HOME
+
+
+def place_of(text: str) -> Place:
+    """Return the place of an address. Raises Refusal, which does not quote it: it might hold a password."""
+    if text == HOME:
+        return Place()
+    try:
+        address = location.address_of(text)
+    except Refusal:
+        address = None
+    if address and address.kind is location.Kind.FOLDER:
+        return Place(Kind.FOLDER, address.path)
+    if address and address.kind is location.Kind.S3:
+        path = address.path.rstrip("/")
+        host = f"[{address.host}]" if ":" in address.host else address.host
+        scheme = "http" if text.startswith("s3:http://") else "https"
+        if not {"", ".", ".."} & set(path.split("/")):
+            return Place(Kind.S3, path, f"{scheme}://{host}" + (f":{address.port}" if address.port else ""))
+    raise location.invalid("address", "this is not the address of a storage", FORMS)
+
+
+def key_of(group: str, name: str, token: str) -> str:
+    """Return the name of an object. Each write has its own `token`, so that a late deletion never hits a newer one."""
+    plain = UNSAFE.sub(b"_", f"{group}/{name}".encode()).decode()
+    return "/".join(step[:STEP_MAX] for step in plain.split("/")) + f".{token}"

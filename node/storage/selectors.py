@@ -1,0 +1,68 @@
+"""Reads where the site's storage is, and which files it has."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from django.conf import settings
+from django.db.models import QuerySet
+
+from capabilities.key.custody import unseal_secret
+from node.backup.rules.location import Location
+from node.storage.models import SiteStorage, StoredFile
+from node.storage.rules import HOME, Place, place_of
+from node.workers.rules import on_worker_node
+
+PURPOSE: Final = b"site storage"
+_had_none = False
+
+
+def storage_place() -> Place:
+    """Return where new files of the site go, and whether a move there is unfinished. Every node may ask."""
+    rows = list(SiteStorage.objects.values_list("address", "current", "filled"))
+    address = next((address for address, current, _ in rows if current), HOME)
+    return replace(place_of(address), moving=not all(current and filled for _, current, filled in rows))
+
+
+def storage_mark() -> Path:
+    """Return the file that tells the running processes of this home that the site has got a storage."""
+    path: Path = settings.DMS_HOME.path("run", "storage")
+    return path
+
+
+def storage_in_use() -> bool:
+    """Say whether this process works with a storage, also with one that the site is leaving.
+
+    A site without one pays a single query in each process: whoever sets one makes the mark first.
+    """
+    global _had_none
+    if on_worker_node() or (_had_none and not storage_mark().exists()):
+        return False
+    in_use = SiteStorage.objects.exists()
+    _had_none = not in_use
+    return in_use
+
+
+def current_storage() -> SiteStorage | None:
+    """Return the storage to which this process writes; None if new files stay in the home."""
+    return SiteStorage.objects.filter(current=True).first() if storage_in_use() else None
+
+
+def location_of(row: SiteStorage) -> Location:
+    """Return the address of a storage with its credentials. A worker node cannot."""
+    return Location(**json.loads(unseal_secret(bytes(row.sealed), PURPOSE)))
+
+
+def stored_files(group: str | None = None) -> QuerySet[StoredFile]:
+    """Return the files that can be read, or those of a group. Of two with one name, the later one counts."""
+    rows = StoredFile.objects.filter(state=StoredFile.State.STORED).order_by("modified_ns", "pk")
+    return rows if group is None else rows.filter(group=group)
+
+
+def stored_groups(beginning: str) -> set[str]:
+    """Return the groups of one kind that have files."""
+    rows = stored_files().filter(group__startswith=f"{beginning}/").order_by()
+    return set(rows.values_list("group", flat=True).distinct())

@@ -1,0 +1,373 @@
+"""The site's storage: what is confirmed is there, an empty home reads it, and a move loses nothing."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import time
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.logs.query import LogQuery
+from deployments.models import Allocation
+from deployments.spec.formats.bundle import FILES_VOLUME
+from deployments.spec.template.folder import changed_folder, own_folder
+from dmsweb.backup.rows import left_in_storage, mark_missing
+from dmsweb.cli.files.scan import scan
+from dmsweb.home import Home
+from node.models import Node, SiteStorage, StoredFile
+from node.storage.rules import Kind, Place, place_of
+from node.storage.selectors import storage_in_use, storage_place, stored_files
+from node.storage.services import storage_set
+from node.wake import unsent
+from node.workers.stopping import Interrupted
+from tests.support.backups import S3_KEYS, s3_bucket
+from tests.support.rows import deployment_row, instance_row
+from workers.remote.results import AllocationResults
+from workers.storage.dataset.store import DatasetStore
+from workers.storage.files.results import results_of
+from workers.storage.files.store import Absent, Store
+from workers.storage.files.trees import tree_of
+from workers.storage.site import objects
+from workers.storage.site.folder import FolderStorage
+from workers.storage.site.moving import tend
+from workers.storage.volume.folders import set_aside
+from workers.streams.log.retention import folder_remove, sweep
+from workers.streams.log.source import AllocationLogs
+from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
+from workers.tasks.storage import fetch_results
+
+pytestmark = pytest.mark.django_db
+OWNER = "did:key:owner"
+LARGE = os.urandom(1_500_000)
+KEYS = dict(zip(("access_key", "secret_key"), S3_KEYS.values(), strict=True))
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    own = Home(tmp_path / "home")
+    own.create()
+    monkeypatch.setattr(settings, "DMS_HOME", own)
+    monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
+    with unsent():
+        yield own.root
+
+
+@pytest.fixture
+def share(tmp_path: Path) -> Path:
+    (tmp_path / "share").mkdir()
+    return tmp_path / "share"
+
+
+@pytest.fixture(scope="module")
+def bucket(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with s3_bucket(tmp_path_factory.mktemp("s3")) as address:
+        yield address
+
+
+@pytest.fixture(params=["folder", "s3"])
+def address(request: pytest.FixtureRequest, share: Path) -> str:
+    return str(share if request.param == "folder" else request.getfixturevalue("bucket"))
+
+
+def move(address: object, *, abandon: bool = False) -> None:
+    storage_set(str(address), **KEYS, abandon=abandon)
+    tend()
+    assert list(SiteStorage.objects.exclude(fault="").values_list("fault")) == []
+    assert not storage_place().moving
+
+
+def uploads() -> Store:
+    return Store.of(settings.DMS_HOME.root, OWNER)
+
+
+def upload(store: Store, content: bytes = LARGE) -> str:
+    folder = settings.DMS_HOME.root.with_name("source")
+    folder.mkdir(exist_ok=True)
+    (folder / "file").write_bytes(content)
+    return store.complete(scan(folder, lambda _, data: store.add_all([data]), dated=False).digest).digest
+
+
+def mounted(digest: str) -> bytes:
+    assert uploads().has(digest)
+    return (tree_of(uploads(), digest) / "file").read_bytes()
+
+
+def empty(home: Path) -> None:
+    for name in ("work", "templates"):
+        shutil.rmtree(home / name, ignore_errors=True)
+
+
+def objects_in(share: Path) -> list[str]:
+    return [path.name for path in share.rglob("*") if path.is_file() and path.name != "in-use"]
+
+
+def ended_task(results: bytes = b"results") -> Allocation:
+    owner = Identity.objects.create(did=OWNER, name="owner")
+    node = Node.objects.create(identity=Identity.objects.create(did="did:key:node", name="node"), name="here")
+    deployment = deployment_row(
+        "d" * 64, owner=owner, orchestrator=node, status="Completed", deadline_at=timezone.now()
+    )
+    row = instance_row(deployment, node, status=Allocation.Status.COMPLETED, attempt=1)
+    keep_pieces(row, 1, [[(time.time_ns(), 1, b"hello\n")]])
+    (attempt_folder(row, 1) / RESULTS).write_bytes(results)
+    return row
+
+
+def log_of(row: Allocation) -> bytes:
+    return b"".join(AllocationLogs().read(row.pk, LogQuery()))
+
+
+def test_a_site_without_a_storage_asks_the_database_nothing(django_assert_num_queries) -> None:
+    assert not storage_in_use()
+    with django_assert_num_queries(0):
+        assert mounted(upload(uploads())) == LARGE
+        uploads().clean((), 0)
+        own_folder()
+    assert storage_place() == Place(Kind.HOME)
+
+
+def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> None:
+    before, task = upload(uploads()), ended_task(LARGE * 7)
+    with changed_folder() as own:
+        (own / "apps").mkdir(parents=True)
+        (own / "apps" / "ä b.yaml").write_text("services: {}")
+    storage_set(address, **KEYS)
+    assert storage_place().moving
+    during = upload(uploads(), b"during")
+    move(address)
+    dataset = upload(DatasetStore.originals(OWNER))
+    written_ns = (attempt_folder(task, 1) / RESULTS).stat().st_mtime_ns
+    assert objects.compare(SiteStorage.objects.get()) == 0
+    empty(home)
+    assert (mounted(before), mounted(during), log_of(task)) == (LARGE, b"during", b"hello\n")
+    assert DatasetStore.originals(OWNER).has(dataset)
+    assert (DatasetStore.originals(OWNER).tree(dataset) / "file").read_bytes() == LARGE
+    path = results_of(task)
+    assert path and (path.read_bytes(), path.stat().st_mtime_ns) == (LARGE * 7, written_ns)
+    assert (own_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
+
+
+def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: Path, bucket: str) -> None:
+    digest, task = upload(uploads()), ended_task(LARGE)
+    (home / "templates").mkdir()
+    (home / "templates" / "own.yaml").write_text("mine")
+    move(share)
+    empty(home)
+    move(bucket)
+    assert list(share.iterdir()) == []
+    empty(home)
+    move("home")
+    assert not storage_in_use() and not StoredFile.objects.exists()
+    assert (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
+    assert (attempt_folder(task, 1) / RESULTS).read_bytes() == LARGE
+    assert (home / "templates" / "own.yaml").read_text() == "mine"
+
+
+@pytest.mark.parametrize("writes", [0, 1, 2, 3])
+def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, writes: int) -> None:
+    digest, task = upload(uploads()), ended_task()
+    storage_set(str(share))
+    real, left = objects.call, iter(range(writes + 1))
+
+    def killed(*args, **options) -> None:
+        real(*args, **options)
+        if next(left, None) is None:
+            raise Interrupted
+
+    with monkeypatch.context() as patch, pytest.raises(Interrupted):
+        patch.setattr(objects, "call", killed)
+        tend()
+    assert storage_place().moving
+    monkeypatch.setitem(NUMBERS.__dict__, "storage_write_max_s", 0)
+    tend()
+    empty(home)
+    assert not storage_place().moving and (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
+    assert len(objects_in(share)) == stored_files().count()
+
+
+def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
+    move(share)
+    share.rename(share.with_name("away"))
+    share.mkdir()
+    with pytest.raises(Refusal, match="may not be mounted") as refused:
+        upload(uploads())
+    assert refused.value.status == 503 and list(share.iterdir()) == []
+    # The home has the chunks by now, so the client sends none.
+    digest = scan(share.with_name("source"), lambda _, data: uploads().add(data), dated=False).digest
+    with pytest.raises(Refusal, match="may not be mounted"):
+        uploads().complete(digest)
+    assert not uploads().has(digest)
+
+
+def test_a_folder_that_hangs_is_refused_in_time(share: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    move(share)
+    os.mkfifo(pipe := share / "pipe")
+    monkeypatch.setitem(NUMBERS.__dict__, "storage_answer_s", 0.3)
+    monkeypatch.setattr(FolderStorage, "exists", lambda *_: pipe.read_bytes())
+    with pytest.raises(Refusal, match="does not answer"):
+        upload(uploads())
+    pipe.write_bytes(b"")
+
+
+def test_a_silent_server_is_refused_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "storage_answer_s", 0.5)
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Refusal, match="does not answer"):
+        storage_set(f"s3:http://127.0.0.1:{silent.getsockname()[1]}/bucket", **KEYS)
+    assert storage_place() == Place(Kind.HOME)
+
+
+def test_s3_uses_only_what_it_is_given(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in S3_KEYS.items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(Refusal, match="needs an access key"):
+        storage_set(bucket)
+    with pytest.raises(Refusal, match="SignatureDoesNotMatch"):
+        storage_set(bucket, access_key=KEYS["access_key"], secret_key="wrong")
+    with pytest.raises(Refusal, match="the bucket does not exist"):
+        storage_set(bucket.replace("/backups/", "/other/"), **KEYS)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_METADATA_ENDPOINT"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{other.getsockname()[1]}")
+        monkeypatch.setenv("AWS_SESSION_TOKEN", "of another account")
+        move(bucket)
+    assert KEYS["secret_key"].encode() not in bytes(SiteStorage.objects.get().sealed)
+
+
+def test_what_is_deleted_leaves_the_storage(home: Path, share: Path) -> None:
+    move(share)
+    used, unused = upload(uploads()), upload(uploads(), b"unused")
+    empty(home)
+    uploads().clean({used}, 3600)
+    assert uploads().has(unused)
+    uploads().clean({used}, 0)
+    tend()
+    empty(home)
+    assert mounted(used) == LARGE and not uploads().has(unused)
+    assert len(objects_in(share)) == len(uploads().files_of(used))
+    set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
+    tend()
+    assert objects_in(share) == [] and not uploads().has(used)
+
+
+@pytest.mark.parametrize("why", ["old", "deleted"])
+def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -> None:
+    task = ended_task()
+    move(share)
+    empty(home)
+    sweep(timezone.now())
+    assert stored_files().count() == 2
+    if why == "old":
+        sweep(timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 60))
+    else:
+        folder_remove(task.deployment_id)
+    tend()
+    assert objects_in(share) == [] and results_of(task) is None
+
+
+def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, share: Path) -> None:
+    move(share)
+    with changed_folder() as own:
+        own.mkdir()
+        for name in ("kept.yaml", "removed.yaml"):
+            (own / name).write_text(name)
+    shutil.copytree(own, away := home.with_name("away"))
+    with changed_folder():
+        (own / "removed.yaml").unlink()
+    shutil.rmtree(own)
+    away.rename(own)
+    with changed_folder():
+        assert [path.name for path in own.glob("*.yaml")] == ["kept.yaml"]
+    assert stored_files().exclude(digest="").count() == 1
+
+
+def test_the_limit_of_an_owner_counts_in_an_empty_home(home: Path, share: Path, monkeypatch) -> None:
+    move(share)
+    upload(uploads())
+    empty(home)
+    monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", len(LARGE) + 1000)
+    with pytest.raises(Refusal, match="your files on this site"):
+        uploads().add_all([b"x" * 2000])
+
+
+def test_an_image_is_named_for_the_whole_site_from_an_empty_home(home: Path, share: Path) -> None:
+    move(share)
+    digest, of_site = upload(uploads()), Store.of(home, "did:key:site")
+    empty(home)
+    uploads().complete(digest)
+    of_site.take(uploads().root, digest)
+    set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
+    tend()
+    empty(home)
+    assert of_site.has(digest) and (tree_of(of_site, digest) / "file").read_bytes() == LARGE
+
+
+def test_large_results_are_awaited_while_a_worker_fetches_them(home: Path, share: Path, monkeypatch) -> None:
+    task = ended_task()
+    move(share)
+    empty(home)
+    monkeypatch.setitem(NUMBERS.__dict__, "storage_inline_max_bytes", 1)
+    assert AllocationResults().awaited(task)
+    fetch_results(task.pk)
+    assert not AllocationResults().awaited(task)
+    assert (attempt_folder(task, 1) / RESULTS).read_bytes() == b"results"
+
+
+def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
+    move(share)
+    (chunk,) = uploads().add_all([b"sound"])
+    empty(home)
+    assert uploads().missing([chunk]) == []
+    next(share.rglob(f"{chunk}.*")).write_bytes(b"wrong")
+    with pytest.raises(Absent):
+        uploads().read(chunk)
+    assert uploads().missing([chunk]) == [chunk]
+
+
+def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, share: Path) -> None:
+    move(share)
+    lost = upload(uploads(), b"lost")
+    empty(home)
+    cached = upload(uploads())
+    shutil.rmtree(share)
+    (other := share.with_name("other")).mkdir()
+    storage_set(str(other))
+    tend()
+    assert storage_place().moving and str(share) in SiteStorage.objects.get(current=True).fault
+    move(other, abandon=True)
+    empty(home)
+    assert mounted(cached) == LARGE and not uploads().has(lost)
+
+
+def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) -> None:
+    assert left_in_storage() == []
+    task = ended_task()
+    move(share)
+    assert str(share) in left_in_storage()[0]["what"]
+    empty(home)
+    next(share.rglob(f"{RESULTS}.*")).unlink()
+    (lacking,) = mark_missing([home], logs=False)
+    assert lacking["what"] == f"1 file that the storage {share} no longer has"
+    assert log_of(task) == b"hello\n" and results_of(task) is None
+
+
+@pytest.mark.parametrize("text", ["", "share", "sftp://a@b/c", "s3:http://key:secret@b/c", "s3:b/c/../d"])
+def test_other_addresses_are_refused(text: str) -> None:
+    with pytest.raises(Refusal, match="not the address of a storage"):
+        place_of(text)
+
+
+def test_a_folder_in_the_home_or_without_a_place_is_refused(home: Path) -> None:
+    for folder in (home / "work", home.with_name("missing")):
+        with pytest.raises(Refusal, match=r"in the site's home|No such file"):
+            storage_set(str(folder))
+        assert storage_place() == Place(Kind.HOME)

@@ -1,0 +1,139 @@
+"""The part of the site's storage that has one store of chunks: an owner's uploads, or the originals of their datasets.
+
+    uploads/<owner>/parts/<chunk>        uploads/<owner>/bundles/<digest>, the names of a bundle's chunks
+
+A bundle gets its file after all its chunks, and loses it before them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from django.conf import settings
+from django.db.models import QuerySet, Sum
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, digest_of
+from node.models import Peer, StoredFile
+from node.storage.rules import DATASETS, UPLOADS
+from node.storage.selectors import current_storage, storage_in_use, stored_files
+from node.storage.services import files_drop
+from node.volume.people import folder_name, owners_part
+from workers.storage.site import objects
+from workers.storage.site.objects import ROWS_AT_ONCE, Item
+
+PARTS, BUNDLES = "parts/", "bundles/"
+KINDS: Final = {FILES_VOLUME: UPLOADS, DATASETS_VOLUME: DATASETS}
+CHUNKS_AT_ONCE: Final = 32
+
+
+def root_of(group: str) -> Path:
+    """Return the folder of the home that caches a group."""
+    kind, _, owner = group.partition("/")
+    root: Path = settings.DMS_HOME.path("work", "volumes", owner)
+    return root / (FILES_VOLUME if kind == UPLOADS else DATASETS_VOLUME)
+
+
+def guest_folders() -> set[str]:
+    """Return the folders of other sites. Those send their files again, so neither backups nor the storage get them."""
+    return set(map(folder_name, Peer.objects.values_list("did", flat=True)))
+
+
+class StoredChunks:
+    """The chunks and bundles of one group. A method that needs the storage itself raises Unavailable."""
+
+    def __init__(self, group: str) -> None:
+        self.group = group
+
+    @classmethod
+    def behind(cls, root: Path) -> StoredChunks | None:
+        """Return what stands behind the store in a folder; None if that folder is the only place of its files."""
+        group = f"{KINDS.get(root.name)}/{root.parent.name}"
+        if root.name not in KINDS or root != root_of(group) or not storage_in_use():
+            return None
+        return None if owners_part(root.parent.name) in guest_folders() else cls(group)
+
+    @property
+    def size_bytes(self) -> int:
+        """The bytes of all chunks."""
+        return self._rows(PARTS).aggregate(size=Sum("size_bytes"))["size"] or 0
+
+    def sizes(self, digests: Iterable[str]) -> dict[str, int]:
+        """Return the size of those chunks that are there, and keep them for a while."""
+        sizes: dict[str, int] = {}
+        for some in _groups(digests, ROWS_AT_ONCE):
+            rows = self._kept([PARTS + digest for digest in some])
+            sizes |= {name.removeprefix(PARTS): size for name, size in rows.values_list("name", "size_bytes")}
+        return sizes
+
+    def add(self, digests: Collection[str], read: Callable[[str], bytes]) -> None:
+        """Store those of the chunks that are not there."""
+        if current_storage() is None:
+            return
+        there = self.sizes(digests)
+        for some in _groups((digest for digest in digests if digest not in there), CHUNKS_AT_ONCE):
+            objects.put(self.group, [Item(PARTS + digest, read(digest)) for digest in some])
+
+    def read(self, digest: str) -> bytes | None:
+        """Return a chunk; None if it is missing. A damaged one is dropped, so that an upload sends it again."""
+        data = objects.get(self.group, PARTS + digest)
+        if data is None or digest_of(data) == digest:
+            return data
+        objects.lose(list(stored_files(self.group).filter(name=PARTS + digest).values_list("pk", flat=True)))
+        return None
+
+    def add_bundle(self, digest: str, index: bytes) -> None:
+        """Store the index of a bundle whose chunks are there."""
+        objects.put(self.group, [Item(BUNDLES + digest, index)])
+
+    def lists(self, digest: str) -> bool:
+        """Say whether a bundle is there. That is no use of it."""
+        return stored_files(self.group).filter(name=BUNDLES + digest).exists()
+
+    def has(self, digest: str) -> bool:
+        """Say whether a bundle is there, and keep it for a while."""
+        return self._kept([BUNDLES + digest]).exists()
+
+    def index(self, digest: str) -> bytes | None:
+        """Return the index of a bundle; None if it is missing."""
+        return objects.get(self.group, BUNDLES + digest)
+
+    def bundles(self) -> Mapping[str, float]:
+        """Return the bundles, each with the time at which somebody asked for it last."""
+        rows = self._rows(BUNDLES).values_list("name", "used_at")
+        return {name.removeprefix(BUNDLES): used_at.timestamp() for name, used_at in rows}
+
+    def drop_bundle(self, digest: str, before: float) -> bool:
+        """Drop a bundle unless somebody has asked for it since `before`; say whether it is dropped."""
+        return bool(files_drop(self._unused(BUNDLES, before).filter(name=BUNDLES + digest)))
+
+    def drop_chunks(self, needed: Callable[[str], bool], before: float) -> None:
+        """Drop the chunks that are not needed, and for which nobody has asked since `before`."""
+        rows = self._unused(PARTS, before)
+        going = [name for name in rows.values_list("name", flat=True) if not needed(name.removeprefix(PARTS))]
+        for some in _groups(going, ROWS_AT_ONCE):
+            files_drop(rows.filter(name__in=some))
+
+    def _rows(self, kind: str) -> QuerySet[StoredFile]:
+        return stored_files(self.group).filter(name__startswith=kind)
+
+    def _unused(self, kind: str, before: float) -> QuerySet[StoredFile]:
+        return self._rows(kind).filter(used_at__lt=datetime.fromtimestamp(before, UTC))
+
+    def _kept(self, names: list[str]) -> QuerySet[StoredFile]:
+        """Return the rows with these names. Their time of use is written seldom, because most calls only read."""
+        rows, now = stored_files(self.group).filter(name__in=names), timezone.now()
+        if (stale := rows.filter(used_at__lt=now - timedelta(seconds=NUMBERS.files_kept_s / 100))).exists():
+            stale.update(used_at=now)
+        return rows
+
+
+def _groups(names: Iterable[str], size: int) -> Iterator[list[str]]:
+    rest = iter(names)
+    while some := list(islice(rest, size)):
+        yield some

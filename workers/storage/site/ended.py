@@ -1,0 +1,85 @@
+"""Takes what ended attempts have left to the site's storage. Worker nodes cannot open it, so the site asks them."""
+
+from __future__ import annotations
+
+import logging
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from capabilities.rules.full_disk import demand_room
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation, AllocationAttempt
+from node.models import Node
+from node.storage.selectors import current_storage
+from node.workers.selectors import away_reasons
+from workers.executors.base import Cause
+from workers.remote.results import comes
+from workers.runtime.alone import alone
+from workers.storage.site import objects
+from workers.storage.site.attempts import attempts_store, log_unpack
+from workers.streams.log.storage import COPY, PREFIX, folder_of
+from workers.streams.node import on_other_node, read_stream
+from workers.streams.questions import KeptLog
+
+logger = logging.getLogger(__name__)
+DUE_MAX: Final = 1_000
+
+
+def unstored() -> QuerySet[AllocationAttempt]:
+    """Return the ended attempts on this site's nodes whose logs and results may be missing in the storage."""
+    rows = AllocationAttempt.objects.filter(stored=False, ended_at__isnull=False).order_by()
+    return rows.filter(allocation__node__site="", allocation__deployment__delete_wanted=False)
+
+
+def due(now: datetime, most: int | None = DUE_MAX) -> list[str]:
+    """Return the allocations with such attempts, unless their nodes are away."""
+    away = [key for key in Node.objects.values_list("pk", flat=True) if away_reasons(key, now)]
+    rows = unstored().exclude(allocation__node__in=away)
+    return list(rows.values_list("allocation", flat=True).distinct()[:most])
+
+
+@alone
+def store_if_due(allocation_id: str) -> None:
+    """Store what an allocation has left, if the site has a storage. The sweep repeats what fails."""
+    if current_storage() is not None:
+        try:
+            store(allocation_id)
+        except (Refusal, OSError) as fault:
+            logger.warning("storing what %s has left: %s", allocation_id, fault)
+
+
+def store(allocation_id: str) -> None:
+    """Store the logs and the results of an allocation's ended attempts. Raise Refusal."""
+    rows = Allocation.objects.select_related("node__identity", "deployment")
+    allocation = rows.filter(pk=allocation_id, deployment__delete_wanted=False).first()
+    if allocation is None:
+        return
+    attempts, now = list(unstored().filter(allocation=allocation)), timezone.now()
+    recent = now - timedelta(seconds=NUMBERS.remote_logs_late_s)
+    done = []
+    for attempt in attempts:
+        came = not on_other_node(allocation.node) or _log_copy(allocation, attempt.number)
+        # A node that was away keeps the log of an attempt that was written off only when it is back.
+        later = attempt.cause == Cause.UNCONFIRMED and (attempt.ended_at or now) > recent
+        if (came or not later) and not (attempt.number == allocation.attempt and comes(allocation, now)):
+            done.append(attempt.pk)
+    attempts_store(allocation)
+    AllocationAttempt.objects.filter(pk__in=done).update(stored=True)
+
+
+def _log_copy(allocation: Allocation, attempt: int) -> bool:
+    """Bring the log of an attempt from its node into the home; say whether there is one."""
+    folder = folder_of(allocation) / f"{PREFIX}{attempt}"
+    if (folder / COPY).exists():
+        return True
+    demand_room()
+    with objects.scratch() as file:
+        file.writelines(read_stream(allocation.node, KeptLog(allocation.pk, attempt)))
+        if not file.tell():
+            return False
+        log_unpack(file, folder)
+    return True

@@ -1,0 +1,34 @@
+"""Tasks about the site's storage, on the queue `network`. Safe to run twice."""
+
+from __future__ import annotations
+
+from celery import shared_task
+
+from deployments.lifecycle.allocation.selectors import holder_of
+from deployments.models import Allocation
+from node.storage.services import TEND
+from workers.remote.results import FETCH_STORED
+from workers.runtime.alone import alone
+from workers.runtime.pool import Lane
+from workers.storage.site import moving
+from workers.storage.site.attempts import results_fetch
+
+MOVING = Lane("the site's storage", 1)
+FETCHING = Lane("results from the storage", 2)
+
+
+@shared_task(name=TEND)
+@MOVING()
+@alone
+def tend() -> None:
+    """Go on with a move, and delete what was dropped."""
+    moving.tend()
+
+
+@shared_task(name=FETCH_STORED)
+@FETCHING(holder_of)
+@alone
+def fetch_results(allocation_id: str) -> None:
+    """Bring results into the home that are too large for a request to wait for."""
+    for allocation in Allocation.objects.filter(pk=allocation_id):
+        results_fetch(allocation)
