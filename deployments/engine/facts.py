@@ -220,7 +220,7 @@ class Facts:
         """
         if (update := self.update) is None:
             kept = (one for one in self.current.values() if self.outdated(one) and one.up and not one.retired)
-            return frozenset(one.name for one in kept if self.running_at)
+            return frozenset() if self.launching else frozenset(one.name for one in kept)
         if not self.pausing:
             return frozenset()
         first = (

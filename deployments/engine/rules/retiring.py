@@ -89,9 +89,9 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
     resuming = facts.in_phase(Phase.RESUMING)
     if not resuming:
         return
-    # An ensemble node is where it was placed last, also if that has ended: its volumes may have moved there.
-    placed = sorted((one for one in facts.current.values() if not one.retired), key=lambda one: one.round)
-    homes = {one.node: one.machine for one in placed}
+    # An ensemble node is where it was placed last, also if that has ended or is lost: its volumes may have moved there.
+    placed = (one for one in facts.current.values() if one.attempt or not one.retired)
+    homes = {one.node: one.machine for one in sorted(placed, key=lambda one: one.round)}
 
     def why(one: Instance) -> str:
         if facts.outdated(one):

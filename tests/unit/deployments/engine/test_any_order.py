@@ -470,3 +470,146 @@ def test_a_version_that_comes_before_a_redeployed_database_has_started_keeps_its
     )
     state.teardown()
     assert not state.network.missed
+
+
+def test_a_database_that_had_ended_before_a_move_does_not_start_on_its_former_machine() -> None:
+    state = AmidMoves()
+    state.submit(
+        luck=1,
+        staying=set(),
+        whole=False,
+        pin=None,
+        tight={0},
+        redundancy={},
+        pause_s=5.0,
+        weather=Weather(lost=0.4, late=0.3, repeated=0.5),
+        more=("api-1", "api-2", "api-3"),
+    )
+    state.mend_everything_and_wait()
+    state.mend_everything_and_wait()
+    state.mend_everything_and_wait()
+    state.mend_everything_and_wait()
+    state.mend_everything_and_wait()
+    state.apply_a_version(
+        canary=0,
+        changed={"db", "migrate", "api-1", "api-2"},
+        flaw=None,
+        pause_s=80.0,
+        policy=None,
+        toggled=("mail", "cache"),
+    )
+    state.move(pause_s=2.0, to=None)
+    state.drain_a_node_or_end_its_guest_hours(guests=True, pause_s=1.0, which=1)
+    state.let_programs_end(fails=False, names=set(NODES), pause_s=0.1)
+    state.stop_start_or_restart_an_allocation(name="web", pause_s=45.0, stop=False)
+    state.apply_a_version(canary=0, changed={"mail", "web"}, flaw=None, pause_s=0.1, policy=None, toggled=())
+    state.give_notice(pause_s=0.1, which=4)
+    state.stop_start_or_restart_an_allocation(name="migrate", pause_s=1.0, stop=False)
+    state.cut_a_machine_off(ends=False, pause_s=15.0, which=2)
+    state.switch_a_machine_off(ends=False, pause_s=0.0, which=0)
+    state.change_the_weather(pause_s=0.1, weather=Weather(lost=0.0, late=0.0, repeated=0.0))
+    state.change_the_weather(pause_s=320.0, weather=Weather(lost=0.4, late=0.3, repeated=0.5))
+    state.stop_start_or_restart_an_allocation(name="db", pause_s=5.0, stop=False)
+    state.teardown()
+
+
+def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started_again() -> None:
+    state = AnyOrder()
+    state.submit(
+        luck=26,
+        pause_s=320.0,
+        more=("mail", "migrate"),
+        redundancy={"shop": 1, "post": 1},
+        pin=None,
+        tight={0, 2},
+        whole=False,
+        weather=Weather(lost=0.0, late=0.0, repeated=0.0),
+        staying={"memory"},
+    )
+    state.mend_everything_and_wait()
+    state.apply_a_version(
+        canary=0,
+        changed={"api-2", "migrate", "mail", "web", "cache"},
+        flaw=Flaw.CRASHES,
+        pause_s=45.0,
+        policy=UpdateSpec(
+            order="",
+            parallelism=0,
+            delay_ns=0,
+            monitor_ns=20000000000,
+            failure_action="continue",
+            max_failure_ratio=0.0,
+        ),
+        toggled=("api-1", "api-2", "api-3"),
+    )
+    state.apply_a_version(
+        canary=1, changed=set(NODES), flaw=None, pause_s=0.5, policy=None, toggled=("cache",)
+    )
+    state.apply_a_version(
+        canary=1, changed=set(NODES), flaw=Flaw.CRASHES, pause_s=30.0, policy=None, toggled=("cache",)
+    )
+    state.crash_a_site(pause_s=30.0, which=0)
+    state.mend_everything_and_wait()
+    state.let_programs_end(fails=False, names={"cache", "api-3", "db", "api-1"}, pause_s=0.1)
+    state.let_programs_end(fails=True, names={"db", "cache"}, pause_s=80.0)
+    state.apply_a_version(
+        canary=0,
+        changed=set(NODES),
+        flaw=None,
+        pause_s=5.0,
+        policy=UpdateSpec(
+            order="stop-first",
+            parallelism=1,
+            delay_ns=10000000000,
+            monitor_ns=0,
+            failure_action="pause",
+            max_failure_ratio=0.0,
+        ),
+        toggled=(),
+    )
+    state.stop_start_or_restart_an_allocation(name="api-2", pause_s=0.5, stop=True)
+    state.apply_a_version(
+        canary=0,
+        changed=set(NODES),
+        flaw=Flaw.NEVER_HEALTHY,
+        pause_s=45.0,
+        policy=UpdateSpec(
+            order="start-first",
+            parallelism=0,
+            delay_ns=0,
+            monitor_ns=20000000000,
+            failure_action="rollback",
+            max_failure_ratio=0.0,
+        ),
+        toggled=(),
+    )
+    state.let_programs_end(fails=False, names=set(NODES), pause_s=5.0)
+    state.crash_a_site(pause_s=1.0, which=4)
+    state.apply_a_version(
+        canary=0,
+        changed=set(NODES),
+        flaw=Flaw.NEVER_HEALTHY,
+        pause_s=45.0,
+        policy=UpdateSpec(
+            order="stop-first",
+            parallelism=1,
+            delay_ns=0,
+            monitor_ns=20000000000,
+            failure_action="continue",
+            max_failure_ratio=0.4,
+        ),
+        toggled=("migrate",),
+    )
+    state.stop_start_or_restart_an_allocation(name="mail", pause_s=1.0, stop=True)
+    state.let_programs_end(fails=True, names=set(NODES), pause_s=5.0)
+    state.apply_a_version(
+        canary=0,
+        changed={"api-2", "migrate", "mail", "db", "web", "cache", "api-3", "api-1"},
+        flaw=Flaw.NEVER_HEALTHY,
+        pause_s=15.0,
+        policy=None,
+        toggled=("migrate",),
+    )
+    state.stop_start_or_restart_an_allocation(name="api-3", pause_s=45.0, stop=False)
+    state.stop_start_or_restart_an_allocation(name="mail", pause_s=5.0, stop=True)
+    state.teardown()
