@@ -38,6 +38,7 @@ class Wanted:
     hash: str
     redeploy: bool  # it gets another place when its machine is lost
     pinned: bool  # it runs only on its `peer`; with standbys that is just where it begins
+    restores: bool = False  # on another machine it starts only from the backups of its volumes
     standbys: int = 0
     place: tuple[str, LocationSpec | None] = ("", None)  # the `peer` and the `location` of its ensemble node
     public: bool = False  # it has public ports
@@ -101,6 +102,7 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
             hash=_hash(ensemble, node, name),
             redeploy=node.redeploys,
             pinned=bool(node.peer) and not node.redundancy,
+            restores=node.restores,
             standbys=node.redundancy,
             place=(node.peer, node.location),
             public=name in node.ports_by_allocation,

@@ -30,7 +30,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
     between ensemble nodes, for which the orchestrator waits, and backups, sleep and scaling, which it carries out.
-    Earlier releases do not know `shared`, which only silences a warning.
+    Earlier releases do not know `shared`, which only silences a warning. For a provider, `restore` is `redeploy`.
     """
     nodes = {
         name: replace(

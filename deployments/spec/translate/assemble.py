@@ -11,7 +11,7 @@ from deployments.spec.ensemble.names import ALIAS
 from deployments.spec.ensemble.problems import Mark, join
 from deployments.spec.ensemble.workload.options import SHARED_NETWORK
 from deployments.spec.translate.emit import Noted
-from deployments.spec.translate.grouping import SAME_NODE
+from deployments.spec.translate.grouping import RECOVERY, SAME_NODE
 from deployments.spec.translate.naming import Names
 from deployments.spec.translate.notes import OWN, Notes
 from deployments.spec.translate.ports import public_ports
@@ -199,6 +199,9 @@ def _nodes(
         found.places[join("nodes", name)] = (members[0].path, members[0].mark)
         node: dict[str, Any] = {"allocations": [names[member.name] for member in members]}
         node |= _wishes(members, notes)
+        if author := next((member for member in members if RECOVERY in member.place.wishes), None):
+            written = join(join(author.path, OWN), RECOVERY)
+            found.places[join(join("nodes", name), RECOVERY)] = (written, author.mark)
         # A service without copies takes no port from one that runs.
         asking = sorted(members, key=lambda member: not member.replicas)
         ports = public_ports([(names[one.name], port) for one in asking for port in one.ports], notes, reach)
@@ -226,7 +229,7 @@ def _by_node(services: list[Service], notes: Notes) -> dict[str, list[Service]]:
 
 
 def _wishes(members: list[Service], notes: Notes) -> dict[str, object]:
-    """Return the `peer` and the `location` of an ensemble node, on which its services have to agree."""
+    """Return the members of an ensemble node that `x-dms` gives, on which its services have to agree."""
     first: dict[str, Service] = {}
     for service in members:
         for key, value in service.place.wishes.items():

@@ -10,6 +10,7 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.members.lifetime import Timing
+from deployments.spec.ensemble.members.nodes import REDEPLOY, RESTORE
 from deployments.spec.ensemble.members.root_members import ContractSpec
 from deployments.spec.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS, SLEEP_AFTER, AutoscaleSpec
 from deployments.spec.ensemble.names import NODE_NAME
@@ -27,8 +28,9 @@ from deployments.spec.translate.storage.rows import read_row
 
 NODE: Final = "node1"
 SAME_NODE: Final = f"give both the same `{OWN}: {{node: NAME}}`, or none"
+RECOVERY: Final = "failure_recovery"
 _OF_SERVICE: Final = frozenset(
-    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period"}
+    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period", RECOVERY}
 )
 _TIMING: Final = (*Timing.members(), SLEEP_AFTER)
 _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
@@ -36,7 +38,7 @@ _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
 
 @dataclass(frozen=True, slots=True)
 class PlacementWish:
-    """The `x-dms` of a service. `wishes` has the members `peer` and `location` for its ensemble node."""
+    """The `x-dms` of a service. `wishes` has `peer`, `location` and `failure_recovery` for its ensemble node."""
 
     node: str = ""
     wishes: Mapping[str, object] = field(default_factory=dict)
@@ -101,7 +103,7 @@ def read_place(service: Section) -> PlacementWish:
         if own.take(key) is not None:
             hint = f"move it to the `{OWN}` at the top; {DMS} run --service NAME --schedule runs one service"
             own.notes.refuse(own.at(key), own.mark(key), f"only the whole project has `{key}`", hint)
-    wishes = {"peer": own.text("peer"), "location": _location(own)}
+    wishes = {"peer": own.text("peer"), "location": _location(own), RECOVERY: _recovery(own)}
     given = {key: value for key, value in wishes.items() if value}
     found = PlacementWish(
         name,
@@ -121,6 +123,15 @@ def _switch(own: Section, key: str) -> bool:
     if not own.true(key) and text.lower() not in ("", "false", "no", "off", "0"):
         own.notes.refuse(own.at(key), own.mark(key), f"{text[:40]!r} is no switch", "write true or false")
     return own.true(key)
+
+
+def _recovery(own: Section) -> str:
+    word = own.text(RECOVERY)
+    if word in ("", REDEPLOY, RESTORE):
+        return word
+    hint = f"write {RESTORE} to start elsewhere from the backups of its volumes, or {REDEPLOY} to start without them"
+    own.notes.refuse(own.at(RECOVERY), own.mark(RECOVERY), f"{word[:40]!r} is no {RECOVERY}", hint)
+    return ""
 
 
 def _autoscale(own: Section) -> dict[str, int | str]:
@@ -183,7 +194,7 @@ def places_of(
     for together in _joined(sorted(services), ties):
         node = next((places[name].node for name in together if places[name].node), "")
         if not node:
-            own = spread or places[together[0]].wishes
+            own = spread or places[together[0]].wishes.keys() - {RECOVERY}
             node = names.take(together[0], "", Mark()) if own else NODE
         places |= {name: replace(places[name], node=places[name].node or node) for name in together}
     return places

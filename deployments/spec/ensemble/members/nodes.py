@@ -19,6 +19,7 @@ from node.capability.rules.location import CODES, CONTINENTS, continent_of
 from node.machine.rules import binding
 
 REDEPLOY: Final = "redeploy"
+RESTORE: Final = "restore"
 MAX_PORT: Final = 65_535
 PRIVILEGED: Final = 1_024  # a node offers lower ports only if its owner has set such a range
 MAX_REDUNDANCY: Final = 100
@@ -155,7 +156,7 @@ class NodeSpec(Spec):
         forms.number(0, MAX_REDUNDANCY), "how many standbys are kept prepared on other machines"
     )
     failure_recovery: str = member(
-        forms.word(("stay_down", "restart", REDEPLOY), "stay_down"),
+        forms.word(("stay_down", "restart", REDEPLOY, RESTORE), "stay_down"),
         "what the node's failure does",
         always=True,
     )
@@ -163,12 +164,23 @@ class NodeSpec(Spec):
     def checked(self, written: Fields) -> Self:
         if isinstance(listed := written.find("allocations"), tree.Sequence) and not listed.items:
             written.error("allocations", "a node needs at least one allocation", _ALLOCATIONS_HINT)
+        if self.restores and self.peer:
+            text = "`restore` starts it on another machine, but `peer` ties it to one"
+            written.error("failure_recovery", text, "leave `peer` out: it stays with its volumes anyway")
+        if self.restores and self.redundancy:
+            text = "`restore` waits for the backups of its volumes, but a standby takes over without them"
+            written.error("failure_recovery", text, "leave `redundancy` out, or write `redeploy`")
         return self
 
     @property
     def redeploys(self) -> bool:
         """Whether it goes on elsewhere when its machine is lost. It then has to end there by itself."""
-        return self.failure_recovery == REDEPLOY or self.redundancy > 0
+        return self.failure_recovery in (REDEPLOY, RESTORE) or self.redundancy > 0
+
+    @property
+    def restores(self) -> bool:
+        """Whether it leaves a lost machine only with the backups of its volumes."""
+        return self.failure_recovery == RESTORE
 
     @cached_property
     def ports_by_allocation(self) -> Mapping[str, list[PortSpec]]:
