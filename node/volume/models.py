@@ -32,6 +32,7 @@ class Volume(Recorded):
         "missing_at",
         "incoming_at",
         "copy_key",
+        "renamed_from",
         "last_allocation",
         "deployment_key",
     )
@@ -90,6 +91,13 @@ class Volume(Recorded):
     copy_key = models.CharField(max_length=32, blank=True, help_text="The transfer that has copied to it.")
     becomes = models.CharField(
         max_length=128, blank=True, help_text="The name of the volume that a half-made copy will replace."
+    )
+    renamed_from = models.CharField(
+        max_length=128,
+        blank=True,
+        default="",
+        db_default="",
+        help_text="It got its name while its node was lost. Its folder has this one until the node is back.",
     )
     stored_as = models.CharField(max_length=128, blank=True, help_text="On another site: its name there.")
     disputed = models.BooleanField(

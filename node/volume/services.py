@@ -115,7 +115,8 @@ def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: dat
     `there` is what the machine had at `looked_at`.
     """
     rows = {(row.folder, row.name): row for row in Volume.objects.filter(node=node, delete_wanted=False)}
-    if new := set(there) - rows.keys():
+    unrenamed = {(row.folder, row.renamed_from) for row in rows.values() if row.renamed_from}
+    if new := set(there) - rows.keys() - unrenamed:
         people = {folder_name(owner.did): owner for owner in Identity.objects.all()}
         found = [
             Volume(node=node, folder=folder, name=name, owner=people.get(owners_part(folder)))
@@ -125,7 +126,7 @@ def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: dat
     for place, row in rows.items():
         if place in there:
             volume_back(row)
-        elif row.incoming_at:
+        elif row.incoming_at or row.renamed_from:
             continue
         elif row.name.startswith(".") or row.owner_id is None:
             volume_gone(row)  # no ensemble can name it
@@ -158,20 +159,42 @@ def _room_changed(row: Volume) -> None:
     freed.send(sender=None, node_id=row.node_id)
 
 
+def volume_rename(row: Volume, name: str) -> None:
+    """Make a volume on a lost node a named one that nothing mounts. `volumes_set_aside` renames its folder."""
+    Volume.objects.filter(pk=row.pk).update(
+        name=name,
+        renamed_from=row.renamed_from or row.name,
+        deployment_name="",
+        allocation_name="",
+        destination="",
+        deployment_key="",
+        last_allocation="",
+        charges={},
+        settled_bytes=row.used_bytes,
+    )
+    changed(f"node.{row.node_id}", f"identity.{row.owner_id}")
+
+
 def volumes_set_aside(
     node: Node, rename: Callable[[str, str, str, str], None], owner: Identity | None = None
 ) -> None:
-    """Rename each volume that will be deleted, so that a new one can have its name.
+    """Rename each volume that will be deleted, or whose row was renamed, so that a new one can have its name.
 
     `rename` does the same with the folder. Its arguments are the owner's folder, the old name, the new name, and the
     volume that this one replaces, if it is a whole copy. The files of that volume are then those that are set aside.
     """
-    wanted = Volume.objects.filter(node=node, delete_wanted=True).exclude(name__startswith=ASIDE)
+    deleted = Q(delete_wanted=True) & ~Q(name__startswith=ASIDE)
+    wanted = Volume.objects.filter(deleted | ~Q(renamed_from=""), node=node)
     if owner is not None:
         wanted = wanted.filter(owner=owner)
     for key in wanted.order_by("pk").values_list("pk", flat=True):
         with transaction.atomic():
             for row in wanted.select_for_update().filter(pk=key):
+                if row.renamed_from:
+                    rename(row.folder, row.renamed_from, row.name, "")
+                    Volume.objects.filter(pk=key).update(renamed_from="", measured_at=None)
+                if not row.delete_wanted:
+                    continue
                 replaced = Volume.objects.filter(
                     node=node, folder=row.folder, name=row.becomes, copy_key=row.copy_key, delete_wanted=False
                 )

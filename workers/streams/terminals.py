@@ -68,7 +68,7 @@ class AllocationTerminals:
             raise Unopened("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
         if elsewhere(volume.node):
             return open_remote(volume, command)
-        if volume.copy_key:  # a copy may have just replaced it
+        if volume.copy_key or volume.renamed_from:  # its files may still be under another name
             volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
         if command.files == "unpack":

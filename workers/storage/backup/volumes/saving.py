@@ -223,7 +223,8 @@ def _stored(volume: Volume, mirror: Path | None, reason: str) -> Outcome:
 
 def _spoiled(volume: Volume, unread: Sequence[str], *, straight: bool) -> str:
     """Return why a new snapshot must not count; empty if it may."""
-    if not Volume.objects.filter(pk=volume.pk, delete_wanted=False, copy_key=volume.copy_key).exists():
+    same = Volume.objects.filter(pk=volume.pk, name=volume.name, copy_key=volume.copy_key)
+    if not same.filter(delete_wanted=False).exists():
         return "it was deleted or replaced during its backup"
     if straight and (started := [one for one in writers_to(volume) if one.wishes.pause]):
         return f"{started[0]} needs a pause, and has started during the backup"
