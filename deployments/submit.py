@@ -49,6 +49,7 @@ from deployments.spec.ensemble.copies import with_copies, writer_warnings
 from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.standby import data_warnings
 from deployments.storage.files.services import demand_bundles
+from deployments.storage.recovery.told import recovery_warnings
 from deployments.storage.secret.generating import secrets_generate
 from deployments.storage.secret.services import demand_secrets
 from deployments.storage.volume.places import request_for
@@ -220,7 +221,12 @@ def notices_record(
     deployment: Deployment, ensemble: Ensemble, added: Iterable[str], parsed: Parsed | None
 ) -> None:
     """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
-    for text in (*added, *(one.message for one in (*data_warnings(ensemble), *writer_warnings(ensemble)))):
+    warnings = (
+        *data_warnings(ensemble),
+        *writer_warnings(ensemble),
+        *recovery_warnings(deployment, ensemble),
+    )
+    for text in (*added, *(warning.message for warning in warnings)):
         record(deployment, EventKind.NOTICE, text)
     for text in notices(parsed) if parsed else ():
         record(deployment, EventKind.NOTICE, text, in_vain=True)

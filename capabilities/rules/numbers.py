@@ -591,6 +591,10 @@ class Numbers(BidNumbers):
     backup_recent_s: float = 48 * 3_600.0  # younger snapshots stay whatever the keep rules say
     backup_late_s: float = 6 * 3_600.0  # a backup that has not ended so long after its time is overdue
     backup_runs_kept: int = 100
+    recovery_again_s: float = (
+        300.0  # after a failed restore of a lost machine's volume; each failure doubles it
+    )
+    recovery_again_max_s: float = 6 * 3_600.0
 
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0

@@ -12,6 +12,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine import plan as actions
+from deployments.engine.effects import after as facts_after
 from deployments.engine.effects import wish_of
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
@@ -37,6 +38,7 @@ from deployments.services.sleep import sleep_begin
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
+from deployments.storage.recovery.services import restores_abandon, restores_open, volumes_adopt
 from node.logger.rules.context import bind
 from node.logger.rules.spans import happened
 from node.machine.services.kept import kept_drop
@@ -109,6 +111,8 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             course.begin_move(deployment, action, now)
         case actions.CopyVolumes() | actions.CopyRest():
             course.copy(deployment, action)
+        case actions.OnRecovery():
+            _on_recovery(deployment, facts, action, now)
         case actions.Widen():
             course.widen(deployment, action.reason, now)
         case actions.StopPredecessors():
@@ -119,6 +123,18 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
                 Job.objects.filter(pk=deployment.pk).update(lapsed=True)
             if action.sleeps_on:
                 sleep_begin(deployment, now)
+
+
+def _on_recovery(deployment: Deployment, facts: Facts, action: actions.OnRecovery, now: datetime) -> None:
+    if isinstance(action, actions.RestoreVolumes):
+        restores_open(deployment, action.recovery, now)
+        return
+    if isinstance(action, actions.AdoptVolumes):
+        volumes_adopt(deployment, action.recovery, now)
+    else:
+        restores_abandon(deployment, action.recovery)
+    _store(deployment, deadline_at=max(deployment.deadline_at, facts_after(facts, action, now).deadline_at))
+    deployment.updates.filter(pk=deployment.update_id or 0).update(changed_at=now)
 
 
 def _on_instances(deployment: Deployment, action: actions.OnInstances, now: datetime) -> None:

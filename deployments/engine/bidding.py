@@ -36,6 +36,7 @@ from deployments.rules.versions import narrowed
 from deployments.services.sleep import sleep_end
 from deployments.services.timeline import record
 from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.recovery.told import stranded_tell
 from deployments.storage.volume.places import request_of
 from node.machine.rules.hardware import UsageDocument
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
@@ -271,6 +272,7 @@ class Bidder:
         """Return how it stands when these ensemble nodes have no bid, for the reasons `lines`."""
         deployment = self._deployment
         if not facts.launching:
+            stranded_tell(deployment, ensemble, nodes, now)
             return Unplaced(nodes, tuple(lines))
         executors = {spec.executor for spec in ensemble.allocations.values()}
         only_executors = {one["check"] for one in lines} == {"executor"}

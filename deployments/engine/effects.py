@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import plan
@@ -13,6 +13,7 @@ from deployments.engine.subjects import Instance, Move, Part, Update
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, TransferState, written_off
+from deployments.storage.recovery.rules import Stage
 
 
 def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
@@ -54,11 +55,29 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
             assert facts.update is not None and facts.move is not None
             copying = TransferState.FINISHING if isinstance(action, plan.CopyRest) else TransferState.COPYING
             return replace(facts, update=replace(facts.update, move=replace(facts.move, copying=copying)))
+        case plan.OnRecovery():
+            return _on_recovery(facts, action, now)
         case plan.StopPredecessors():
             return replace(
                 facts, predecessors=tuple(replace(one, stopping=True) for one in facts.predecessors)
             )
     return facts
+
+
+def _on_recovery(facts: Facts, action: plan.OnRecovery, now: datetime) -> Facts:
+    others = {node: recovery for node, recovery in facts.recoveries.items() if node != action.recovery.node}
+    if isinstance(action, plan.RestoreVolumes):
+        begun = {action.recovery.node: replace(action.recovery, stage=Stage.RESTORING)}
+        return replace(facts, recoveries=others | begun, reason=action.reason, reasons=())
+    # A restore may take hours, so a launch or an update gets its time again.
+    again = max(facts.deadline_at, now + timedelta(seconds=NUMBERS.deployment_deadline_s))
+    return replace(
+        facts,
+        recoveries=others,
+        reason="",
+        deadline_at=again if facts.launching else facts.deadline_at,
+        update=facts.update and replace(facts.update, changed_at=now),
+    )
 
 
 def _on_update(facts: Facts, action: plan.OnUpdate | plan.Widen, now: datetime) -> Facts:

@@ -24,6 +24,7 @@ from deployments.rules.states import (
 from deployments.rules.versions import Wanted, canaries
 from deployments.spec.ensemble.groups import groups_of
 from deployments.spec.ensemble.model import UpdateSpec
+from deployments.storage.recovery.rules import Recovery
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +94,8 @@ class Facts:
     moved_at: datetime | None = None  # the end of the last move; only read if an instance has notice
     # When the runs of each group have failed; only read while an instance counts as failed.
     group_failures: Mapping[str, tuple[datetime, ...]] = field(default_factory=dict)
+    # The ensemble nodes whose new instances wait for the backups of their volumes, by name.
+    recoveries: Mapping[str, Recovery] = field(default_factory=dict)
     covered: frozenset[str] = frozenset()  # in `primaries`: the ensemble nodes that have a standby
 
     status: Status = Status.PREPARING

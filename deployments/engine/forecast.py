@@ -103,6 +103,7 @@ def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
         why = f" ({facts.reason})" if facts.reason else ""
         yield f"a place for {', '.join(facts.nodes_of(facts.missing))}{why}"
     yield from (f"a place for a standby of {node}" for node in standby.lacking(facts))
+    yield from (f"the restore of the volumes of {node}" for node in facts.recoveries)
     yield from (f"the end of {one}" for one in facts.predecessors if one.stopping)
     for what, instances in grouped(facts.live, lambda one: _lacks(one) or _on_trial(facts, one, now)).items():
         if what:

@@ -17,6 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments import models
 from deployments.engine.facts import Bidding, Facts, Open, Trouble
+from deployments.engine.rules import recovering
 from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor
 from deployments.engine.update.course import moved_at, update_of
 from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
@@ -38,6 +39,7 @@ from deployments.rules.states import (
 from deployments.rules.versions import Wanted
 from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
+from deployments.storage.recovery.progress import recoveries_of
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
 from node.models import Node
 from node.peers.selectors.names import SiteNames
@@ -128,6 +130,8 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
     if facts.groups and any(one.status is AllocationStatus.FAILED for one in instances):
         facts = replace(facts, group_failures=_group_failures(deployment, facts))
+    if targets := recovering.targets(facts):
+        facts = replace(facts, recoveries=recoveries_of(deployment, targets, now))
     # An instance may go missing again within this step.
     placing = facts.missing or facts.status is Status.UPDATING or facts.redundant
     return _with_round(deployment, facts) if deployment.attempt and placing else facts

@@ -11,6 +11,7 @@ from deployments.engine.subjects import Instance, Machine
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import UpdateState
+from deployments.storage.recovery.rules import Recovery
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +245,36 @@ class CopyRest(Action):
     """Copy what has changed in the volumes of a move, and check the copies."""
 
     verb = "copy the rest of the volumes"
+
+
+@dataclass(frozen=True, slots=True)
+class OnRecovery(Action):
+    """An action on the volumes that an ensemble node has on a lost machine."""
+
+    recovery: Recovery
+
+    @property
+    def subject(self) -> str:
+        """The name of the ensemble node."""
+        return self.recovery.node
+
+
+class RestoreVolumes(OnRecovery):
+    """Begin to restore their newest backups where the new instances stand by."""
+
+    verb = "restore the volumes of"
+
+
+class AdoptVolumes(OnRecovery):
+    """Let the restored volumes take their place, and keep them under other names. There is no way back from here."""
+
+    verb = "take the restored volumes for"
+
+
+class AbandonRestores(OnRecovery):
+    """Delete what has been restored of them."""
+
+    verb = "give up the restores of"
 
 
 class Widen(Action):

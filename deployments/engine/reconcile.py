@@ -20,6 +20,7 @@ from deployments.engine.rules import (
     moving,
     parts,
     placing,
+    recovering,
     retiring,
     standby,
     starting,
@@ -49,6 +50,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     retiring.displaced,  # It was lost or given back, and may move.
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
     retiring.superseded,  # It is new, and no longer needed.
+    recovering.give_up,  # It stands by for backups that have failed, or that nobody needs any more.
     earlier_releases.whole_parts,  # A new version changes a part on a site that cannot do that.
     retiring.make_way,  # Its successor is prepared, and cannot run beside it.
     starting.take_over,  # Its successor has run beside it, and is up.
@@ -58,6 +60,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     # Which may run? A new instance holds room, stands by while another is in its way, and then runs.
     starting.resume,
     moving.copy,
+    recovering.restore,
     starting.promote,
     starting.start,
     parts.lift_leases,

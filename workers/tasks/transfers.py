@@ -10,6 +10,7 @@ from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.storage.backup.services import SAVE
 from deployments.storage.dataset.services import TEND
+from deployments.storage.recovery.services import recoveries_tidy
 from deployments.storage.transfer.progress import transfers_due
 from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK
@@ -47,6 +48,7 @@ def finish(transfer_id: int) -> None:
 @alone
 def sweep() -> None:
     """Send the task of each transfer that is due, and of the datasets that need work."""
+    recoveries_tidy()
     for transfer in transfers_due(timezone.now()):
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
         send_once(task, transfer.pk, queue=NETWORK)

@@ -76,7 +76,7 @@ def _forbidden(facts: Facts) -> Fail | None:
 
 
 def _late(facts: Facts, now: datetime) -> Fail | None:
-    if facts.queued or now <= facts.deadline_at:
+    if facts.queued or facts.recoveries or now <= facts.deadline_at:
         return None
     unready = {one.name for one in facts.active if not one.ready}
     if facts.status is Status.PROVISIONING and unready <= facts.unwaited.kept:

@@ -15,9 +15,10 @@ from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.phases import Phase
-from deployments.engine.subjects import Instance, Machine, Part
+from deployments.engine.subjects import Instance, Part
 from deployments.remote.rules.leases import patience
 from deployments.rules.failures import Cause
+from deployments.storage.recovery.rules import lease_over
 from node.pages.rules.formats import span
 
 
@@ -42,7 +43,7 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
     """Write off the instances that cannot run any more on a lost node or site."""
     for machine, there in grouped(facts.live, lambda one: one.machine).items():
         if not machine.site:
-            gone = tuple(one for one in there if _long_lost(machine, now) and _fenced(facts, one))
+            gone = tuple(one for one in there if lease_over(machine.lost_at, now) and _fenced(facts, one))
             why = f"its node {machine.name} is lost"
         elif (part := facts.parts[machine.site]).lost_at is None:
             continue
@@ -55,11 +56,6 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
             )
         if gone:
             yield WriteOff(why, gone, Cause.NODE_LOST)
-
-
-def _long_lost(machine: Machine, now: datetime) -> bool:
-    """Say whether a node of this site has been lost for longer than its lease."""
-    return machine.lost_at is not None and now - machine.lost_at > timedelta(seconds=NUMBERS.part_lost_s)
 
 
 def _fenced(facts: Facts, instance: Instance) -> bool:

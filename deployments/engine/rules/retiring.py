@@ -14,6 +14,7 @@ from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired
+from deployments.storage.recovery.rules import lease_over
 
 
 def may_move(one: Instance) -> bool:
@@ -100,6 +101,11 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
+        if facts.version[one.name].restores and not one.site:
+            if lease_over(one.machine.lost_at, now):
+                return f"its node {one.machine.name} is lost"
+            if not one.begun:  # it may have stood by for a restore that was given up
+                return f"it has never run on {one.machine.name}"
         return earlier_releases.not_resumable(facts, one)
 
     yield from (Retire(text, instances) for text, instances in grouped(resuming, why).items() if text)

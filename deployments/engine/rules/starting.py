@@ -72,6 +72,7 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
         preparing = one.phase is Phase.STANDING_BY and not facts.prepared(one)
         preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
+        preparing |= one.node in facts.recoveries
         if one.key not in due or preparing or awaited_afar(facts, one) or turns.in_way(facts, one):
             waiting.add(one.name)
     while True:

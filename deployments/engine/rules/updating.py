@@ -78,7 +78,7 @@ def _judge_move(facts: Facts, update: Update, move: Move) -> OnUpdate | None:
 
 def _deadline(facts: Facts, update: Update, now: datetime) -> datetime:
     """Return until when the next instance has to be up. Each one that is gives the others time again."""
-    moments = [update.changed_at]
+    moments = [now if facts.recoveries else update.changed_at]
     if (move := update.move) is not None:
         copied = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE)
         waits_for_task = copied and turns.copying(facts)

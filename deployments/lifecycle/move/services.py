@@ -85,6 +85,12 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
         raise Refusal(
             "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
         )
+    if target and target.site and (restoring := [name for name in origins if ensemble.nodes[name].restores]):
+        text = (
+            f"{restoring[0]} has `failure_recovery: restore`, which works only on the machines of this site"
+        )
+        hint = "name a machine of this site, or first apply a version without `restore`"
+        raise Refusal("not_movable", text, status=409, hint=hint)
     demand_movable(deployment, origins)
     demand_datasets(deployment.owner, ensemble)
     volumes = volumes_on(deployment, origins)

@@ -18,7 +18,7 @@ class Transfer(models.Model):
     The engine says when the transfer of an update finishes. Any other finishes once nothing writes to its source, and
     is caught up again if something begins to.
 
-    A restore is a transfer from a `snapshot`, and has no `source`.
+    A restore is a transfer from a `snapshot`. It has a `source` only in a recovery: the volume on the lost machine.
     """
 
     key = models.UUIDField(default=uuid.uuid4, editable=False, help_text="The target knows it by this.")
@@ -55,6 +55,16 @@ class Transfer(models.Model):
         "deployments.Update", null=True, blank=True, on_delete=models.SET_NULL, related_name="transfers"
     )
     moves = models.BooleanField(default=False, help_text="It was opened for an update.")
+    deployment_key = models.CharField(
+        max_length=64,
+        blank=True,
+        default="",
+        db_default="",
+        help_text="The id of the deployment that waits for this restore. Empty once its recovery has ended.",
+    )
+    ensemble_node = models.CharField(
+        max_length=255, blank=True, default="", db_default="", help_text="The ensemble node that it recovers."
+    )
     state = models.CharField(
         max_length=10, choices=choices_of(TransferState), default=TransferState.COPYING.value, db_index=True
     )

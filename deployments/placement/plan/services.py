@@ -32,7 +32,13 @@ from deployments.placement.bids.services.alternatives import alternatives
 from deployments.placement.bids.services.bid_terms import Bidder, hosts_of
 from deployments.placement.bids.services.bidding import offers
 from deployments.placement.bids.services.predecessors import outdated_at, predecessors_at
-from deployments.placement.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
+from deployments.placement.bids.services.rounds import (
+    OWN_MACHINES,
+    REQUEST,
+    own_nodes,
+    silent_lines,
+    sites_to_ask,
+)
 from deployments.placement.consent.rules import AllowedSites, Machines, Stranger, own_only_line
 from deployments.placement.consent.selectors import allowed_sites_for, strangers_in
 from deployments.placement.graph.rules import LinkMeasure
@@ -63,6 +69,7 @@ from deployments.spec.ensemble.model import Ensemble, NodeSpec
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats import answers
 from deployments.storage.dataset.selectors import Travel, with_datasets
+from deployments.storage.recovery.told import recovery_warnings
 from deployments.storage.volume.places import request_of
 from deployments.storage.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared
@@ -163,6 +170,8 @@ def answers_of(
 
 def _barred(providers: Providers, requested: Requested, peer: Peer, answer: Answer) -> str:
     pinned = any(one.peer for one in requested.nodes if one.name == answer.ensemble_node)
+    if not pinned and any(node.restores for node in requested.nodes if node.name == answer.ensemble_node):
+        return OWN_MACHINES
     return "" if answer.reasons else providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)
 
 
@@ -387,6 +396,7 @@ def plan(
             if len(found) < config.nodes[name].redundancy
         ]
         + _storage_warnings(providers, priced)
+        + recovery_warnings(deployment, config)
         + tight_warnings(_tight(config, providers, priced), owner),
         consent=consent,
     )

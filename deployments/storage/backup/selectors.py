@@ -84,6 +84,11 @@ def left_out_by(volume: Volume) -> str:
     """Return who leaves a volume out of the site's backups; empty if nobody does. All its writers must agree."""
     if VolumeBackup.objects.filter(volume=volume, left_out=True).exists():
         return "its owner"
+    return left_out_by_service(volume)
+
+
+def left_out_by_service(volume: Volume) -> str:
+    """Return the service that says that a volume needs no backup; empty unless all its writers do."""
     writers = writers_to(volume) or list(_writers(volume, [volume.last_allocation]))
     if writers and all(one.paths <= set(one.wishes.leave_out) for one in writers):
         return f"the service {writers[0].allocation.name}"
@@ -96,6 +101,11 @@ def why_not_saved(volume: Volume) -> str:
         return why
     if volume.node.left_at:
         return "its machine has left the site"
+    if volume.renamed_from:
+        return "its machine is lost, and its service has gone on from a backup"
+    # Its backup would pass for newer than its data.
+    if volume.copy_key and not volume.mounted_at and volume.copied_by.exclude(deployment_key="").exists():
+        return "it is restored for a service that has not started yet"
     try:
         demand_able(volume.node)
     except Refusal as refusal:

@@ -59,6 +59,9 @@ def _restored(transfer: Transfer) -> Volume:
     there = volume_at(transfer.target, transfer.owner, transfer.name)
     if there is None or there.incoming_at:  # after an interruption, that is the restore's own half-made copy
         there = Volume(name=transfer.name)
+        if lost := transfer.source:  # an unnamed volume comes back as such
+            there.deployment_name, there.allocation_name = lost.deployment_name, lost.allocation_name
+            there.destination, there.deployment_key = lost.destination, lost.deployment_key
     if there.mounted_at and there.mounted_at > transfer.created_at and not there.missing_at:
         raise Refusal("not_restored", f"a deployment has mounted {there.name} meanwhile", status=409)
     there.used_bytes = transfer.total_bytes

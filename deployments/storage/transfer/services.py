@@ -177,5 +177,7 @@ def transfer_set(
 def transfer_announce(transfer: Transfer) -> None:
     """Tell open pages and the engine that a transfer has another state or reason."""
     changed(f"identity.{transfer.owner_id}")
+    if transfer.deployment_key:
+        wake(ADVANCE, transfer.deployment_key, queue="orchestrator")
     for key in Update.objects.filter(pk=transfer.update_id or 0).values_list("deployment", flat=True):
         wake(ADVANCE, key, queue="orchestrator")

@@ -2,6 +2,7 @@
 
 An ensemble node asks only the node that has its volumes, because a database would begin empty elsewhere. Only `peer`
 in the ensemble and `failure_recovery: redeploy` take it away from them, and the timeline then says what stayed behind.
+With `failure_recovery: restore` it leaves a lost node if backups can take the place of its volumes.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from deployments.services.timeline import record
 from deployments.spec.ensemble.copies import services_of
 from deployments.spec.ensemble.document import volumes_of
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
+from deployments.storage.recovery.selectors import is_gone, unfit_nodes, why_stranded
 from deployments.storage.volume.remote.selectors import name_of
 from deployments.storage.volume.services import unfinished_called
 from node.models import Node, Peer, Volume
@@ -35,6 +37,9 @@ from node.workers.selectors import is_lost
 # No node has this peer id, so a request with it gets no bid.
 NOWHERE: Final = "nowhere"
 ELSEWHERE: Final = "name another node with `peer`, or give the volume another name"
+STRANDED: Final = (
+    "wait for that node; or to begin with empty volumes, name another with `peer` in place of `restore`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +70,14 @@ class VolumeHomes:
     def on(self, peer_id: str) -> list[Volume]:
         """Return the copies on one node."""
         return [copy for listed in self.copies.values() for copy in listed if copy.node.peer_id == peer_id]
+
+    def existing(self, but: Collection[int | None] = ()) -> VolumeHomes:
+        """Return it without the volumes that have yet to begin, and without those with these ids."""
+        copies = {
+            name: [copy for copy in listed if copy.pk and copy.pk not in but]
+            for name, listed in self.copies.items()
+        }
+        return replace(self, copies={name: listed for name, listed in copies.items() if listed})
 
     def fault(self) -> Reason | None:
         """Return why it cannot run anywhere until somebody decides."""
@@ -211,17 +224,26 @@ def request_of(deployment: Deployment, ensemble: Ensemble, names: Sequence[str] 
     held = {
         name: one for name, one in places.items() if name not in moving and not _may_leave(deployment, one)
     }
-    return _held(replace(Requested.of(ensemble, names), claimant=claimant_of(deployment)), held)
+    return _held(
+        replace(Requested.of(ensemble, names), claimant=claimant_of(deployment)), held, deployment.pk
+    )
 
 
-def _held(asked: Requested, places: Mapping[str, VolumeHomes]) -> Requested:
+def _held(asked: Requested, places: Mapping[str, VolumeHomes], key: str = "") -> Requested:
     def at_home(node: RequestedNode) -> RequestedNode:
         place = places.get(node.name)
         if place is None or not place.copies:
             return node
         if fault := place.fault():
             return replace(node, peer=NOWHERE, volume_reason=fault)
-        home = place.home
+        home, now = place.home, timezone.now()
+        if place.spec.restores and home is not None and is_gone(home, now):
+            volumes = place.existing().on(home.peer_id)
+            if not (why := why_stranded(key, node.name, home, volumes, now)):
+                return replace(node, unfit=unfit_nodes(key, node.name, volumes))
+            text = f"its volumes are on the lost node {home.name}, and {why}"
+            waits = Reason("volume", text, f"nodes.{node.name}.failure_recovery", hint=STRANDED)
+            return node if node.peer else replace(node, peer=home.peer_id, volume_reason=waits)
         if node.peer or home is None or not (Peer.objects.exists() or Node.objects.count() > 1):
             return node
         # A node does not check the location of what is pinned to it.
@@ -240,7 +262,7 @@ def _held(asked: Requested, places: Mapping[str, VolumeHomes]) -> Requested:
 
 def _may_leave(deployment: Deployment, place: VolumeHomes) -> bool:
     """Say whether `failure_recovery: redeploy` takes an ensemble node away: its node is lost, or has declined it."""
-    if not place.spec.redeploys or place.spec.peer or not place.copies:
+    if not place.spec.redeploys or place.spec.restores or place.spec.peer or not place.copies:
         return False
     home = place.home
     lost = deployment.parts.exclude(lost_at=None)

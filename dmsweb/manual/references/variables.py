@@ -57,6 +57,10 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_BACKUP_PROOF_BYTES", "A proof restores volumes up to this size together."),
         V("DMS_BACKUP_RECENT_S", "Younger backups stay whatever the keep rules say."),
         V("DMS_BACKUP_LATE_S", "A backup that has not ended so long after its time is overdue."),
+        V(
+            "DMS_RECOVERY_AGAIN_S",
+            "the first pause after a failed [recovery](volume-backups.md#when-a-machine-is-lost)",
+        ),
         V("DMS_BACKUP_STEP_S", "the longest time for saving or restoring one volume"),
     ],
     "Mail": [

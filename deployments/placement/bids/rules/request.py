@@ -90,6 +90,7 @@ class RequestedNode:
     `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
     `later_features`: those of `LATER_FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
+    `restores`: it has `failure_recovery: restore`. `unfit`: why nodes cannot take its backups, by their peer ids.
     `contracts`: the DIDs of the ensemble's contracts, by their names.
 
     The message lists `later_features` and `unmounted` among the allowances. No owner has allowed them, so a release
@@ -112,6 +113,8 @@ class RequestedNode:
     platforms: tuple[tuple[str, str], ...] = ()
     abilities: tuple[tuple[str, str], ...] = ()
     volume_reason: Reason | None = None
+    restores: bool = False
+    unfit: Mapping[str, Reason] = field(default_factory=dict)
     contracts: Mapping[str, str] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
@@ -406,6 +409,7 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
         ),
         unmounted=tuple((kind, path) for item in allocations.values() for _, kind, path in unmounted(item)),
         own=True,
+        restores=spec.restores,
         contracts={key: one.did for key, one in ensemble.contracts.items()},
         platforms=tuple(
             (item.workload.platform, f"allocations.{key}.execution.platform")

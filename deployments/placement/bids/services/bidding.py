@@ -141,6 +141,8 @@ def _refusals(
                 hint="remove `peer`, or give the peer id of a node that is connected",
             )
         )
+    if unfit := asked.unfit.get(node.peer_id):
+        reasons.append(unfit)
     if not asked.peer or asked.volume_reason:
         reasons += location_reasons(node, asked.name, asked.location)
     if asked.allowances:

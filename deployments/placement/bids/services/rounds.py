@@ -48,6 +48,7 @@ from node.peers.services.remote_nodes import node_learn, peer_keys
 REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
 EXCLUDED = "the ensemble excludes it"
+OWN_MACHINES = "`failure_recovery: restore` works only on the machines of this site"
 LATE = "it has not answered in time"
 UNASKED = "this site was too busy to ask it in time"
 LOOKING = (states.PREPARING, states.UPDATING)
@@ -203,6 +204,8 @@ def sites_to_ask(
             continue
         if ids <= requested.excluded:
             silent[peer.did] = EXCLUDED
+        elif not pins & ids and all(node.restores for node in requested.nodes if not node.peer):
+            silent[peer.did] = OWN_MACHINES
         elif peer.did in without:
             silent[peer.did] = without[peer.did]
         elif why := providers.bars(peer.did, pinned=bool(pins & ids)):
@@ -276,6 +279,8 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
     faults: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
     keys, providers = peer_keys(peer), Providers(contracts_of(request.request))
+    nodes = ensemble_in(request.deployment.version_id).nodes if request.deployment else {}
+    restoring = {name for name, spec in nodes.items() if spec.restores}
     listed = document.get("Bids") if isinstance(document, dict) else None
     if not isinstance(listed, list):
         faults.append("its answer has no list of bids")
@@ -296,6 +301,9 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
             faults.append(f"it bids for {answer.ensemble_node}, which is pinned to another peer")
             continue
         pinned = bool(names[answer.ensemble_node])
+        if not pinned and answer.ensemble_node in restoring:
+            faults.append(OWN_MACHINES)
+            continue
         if not answer.reasons and (why := providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)):
             faults.append(why)
             continue

@@ -1,0 +1,127 @@
+"""Reads whether backups can take the place of the volumes on a lost machine, and which nodes can take them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from django.db.models import Q, QuerySet
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.lifecycle.version.selectors import wanted_in
+from deployments.models import Allocation, Transfer
+from deployments.rules.failures import Cause
+from deployments.rules.states import ALLOCATION_TERMINAL, TransferState
+from deployments.storage.backup.selectors import left_out_by_service
+from deployments.storage.recovery.rules import lease_over, moment, next_try
+from deployments.storage.transfer.incoming import demand_room
+from node.backup.models import Snapshot
+from node.backup.selectors import repository
+from node.models import Node, Volume
+from node.selectors import onboarded
+
+
+def is_gone(node: Node, now: datetime) -> bool:
+    """Say whether a node of this site is lost for longer than its lease, or has been given up."""
+    if node.site:
+        return False
+    return lease_over(node.lost_at, now) or (node.left_at is not None and onboarded(node) is None)
+
+
+def newest_backup(volume: Volume) -> Snapshot | None:
+    """Return the newest backup of this very volume. A deleted one of its name held other data."""
+    return Snapshot.objects.filter(volume=volume).order_by("-created_at", "-pk").first()
+
+
+def restores_for(deployment_key: str, node: str) -> QuerySet[Transfer]:
+    """Return the restores of an ensemble node's recovery that has not ended."""
+    return Transfer.objects.filter(deployment_key=deployment_key, ensemble_node=node).exclude(
+        deployment_key=""
+    )
+
+
+def instances_mounting(rows: QuerySet[Allocation], volumes: Sequence[Volume]) -> list[Allocation]:
+    """Return those of the instances that mount one of these volumes, which are one owner's on one node."""
+    if not volumes:
+        return []
+    names = {volume.name for volume in volumes}
+    there = rows.filter(node=volumes[0].node_id, owner=volumes[0].owner_id or 0).order_by("pk")
+    return [row for row in there if any(mount.folder in names for mount in row.declared.volumes)]
+
+
+def why_stranded(
+    deployment_key: str, node: str, origin: Node, volumes: Sequence[Volume], now: datetime
+) -> str:
+    """Return why an ensemble node cannot leave the lost machine with its volumes now; empty if it can."""
+    return _in_use(deployment_key, node, volumes) or _unsaved(volumes) or _failed(origin, volumes, now)
+
+
+def _in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> str:
+    """Return what else needs the volumes. Their data would go on in two places."""
+    unended = Allocation.objects.filter(~Q(status__in=ALLOCATION_TERMINAL) | Q(reason=Cause.UNCONFIRMED))
+    for row in instances_mounting(unended, volumes):
+        if row.status not in ALLOCATION_TERMINAL or not wanted_in(row.version_id)[row.name].fenced:
+            # Those with whom this deployment is shared read the text, and may not see the owner's others.
+            who = (
+                str(row) if row.deployment_id == deployment_key else f"the deployment {row.deployment_id[:8]}"
+            )
+            return f"{who} may still use them there"
+    others = Transfer.objects.filter(source__in=volumes).exclude(deployment_key="")
+    if other := others.exclude(deployment_key=deployment_key, ensemble_node=node).first():
+        return f"the volume {other.name} is being restored for other work"
+    return ""
+
+
+def _unsaved(volumes: Sequence[Volume]) -> str:
+    for volume in volumes:
+        if newest_backup(volume) is None and not left_out_by_service(volume):
+            return (
+                f"the volume {volume.name} has no backup"
+                if repository()
+                else "this site has no backups set up"
+            )
+    return ""
+
+
+def _failed(origin: Node, volumes: Sequence[Volume], now: datetime) -> str:
+    since = origin.lost_at or origin.left_at or now
+    rows = Transfer.objects.filter(source__in=volumes, state=TransferState.FAILED, changed_at__gt=since)
+    failures = list(rows.exclude(ensemble_node="").order_by("-changed_at"))
+    if failures and now < (again := next_try(failures[0].changed_at, len(failures))):
+        return f"{restore_fault(failures[0])}; the next try is at {moment(again)}"
+    return ""
+
+
+def restore_fault(transfer: Transfer) -> str:
+    """Return why a restore has not brought its volume back."""
+    why = (
+        "its copy was deleted"
+        if transfer.state == TransferState.DONE
+        else transfer.reason or "it was cancelled"
+    )
+    return f"the restore of the volume {transfer.name} has failed: {why}"
+
+
+def unfit_nodes(deployment_key: str, node: str, volumes: Sequence[Volume]) -> dict[str, Reason]:
+    """Return why nodes of this site cannot take the backups of these volumes, by their peer ids."""
+    if not volumes or (owner := volumes[0].owner) is None:
+        return {}
+    path, restores = f"nodes.{node}.failure_recovery", restores_for(deployment_key, node)
+    size_bytes = sum(backup.disk_bytes for backup in map(newest_backup, volumes) if backup)
+    reasons = {}
+    for machine in Node.objects.exclude(pk=volumes[0].node_id).exclude(pk__in=restores.values("target")):
+        try:
+            demand_room(machine, owner, size_bytes)
+        except Refusal as refusal:
+            reasons[machine.peer_id] = Reason("volume", f"its backups do not fit: {refusal.detail}", path)
+    namesakes = Volume.objects.filter(
+        owner=owner, name__in=[volume.name for volume in volumes], delete_wanted=False, missing_at=None
+    )
+    for other in (
+        namesakes.exclude(node=volumes[0].node_id).exclude(copied_by__in=restores).select_related("node")
+    ):
+        text = f"{other.node.name} has another volume called {other.name}, which a backup must not overwrite"
+        hint = f"if you do not need it: {DMS} volume delete {other.name} --id {other.pk}"
+        reasons[other.node.peer_id] = Reason("volume", text, path, hint=hint)
+    return reasons

@@ -1,0 +1,530 @@
+"""A service whose machine is lost comes back from its backups, or waits and says why. It never begins empty."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.db.models import F
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import identity_for_user
+from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.move.services import route_of
+from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.models import Allocation, Bid, Deployment, Transfer, Update
+from deployments.placement.bids.services.rounds import OWN_MACHINES
+from deployments.placement.plan.services import plan
+from deployments.remote.rules.leases import LATE
+from deployments.rules import states
+from deployments.rules.states import TRANSFER_OPEN, TransferState
+from deployments.services.sleep import sleep_begin
+from deployments.services.stop import stop_ask
+from deployments.storage.backup.selectors import volumes_to_save
+from deployments.storage.backup.services import volume_leave_out
+from deployments.storage.recovery.services import recoveries_tidy
+from deployments.storage.transfer import progress
+from deployments.storage.transfer.services import transfer_cancel, transfer_end, transfer_set
+from deployments.storage.volume.leftovers import leftovers_of
+from deployments.storage.volume.removal import volume_delete
+from dmsweb.accounts.services import user_create
+from node.backup.models import BackupRepository, Snapshot
+from node.models import Node, Onboarding, Volume
+from node.notice.models import Notice
+from node.outside import OUTSIDE
+from node.volume.people import folder_name
+from node.volume.services import volume_mounted, volume_rename, volumes_found, volumes_set_aside
+from node.workers.services import leave
+from tests.unit.deployments import played_site, world
+from tests.unit.deployments.played_site import Provider
+from tests.unit.deployments.storage.volume.test_volume_places import lose
+from tests.unit.deployments.updating import changed, played
+from tests.unit.node.doorway import House
+from workers.storage.volume.folders import folder_of, found_folders, set_aside
+
+ACROSS = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+def database(*names: str, word: str = "restore", **members: Any) -> dict[str, Any]:
+    mounts = [{"type": "local", "src": name, "mount_destination": f"/{name}"} for name in names]
+    return world.ensemble(
+        {"db": world.allocation("service", volumes=mounts, **members)},
+        nodes={"here": {"allocations": ["db"], "failure_recovery": word}},
+    )
+
+
+class Lab:
+    """A site with backups. `first` has the volumes, `second` is free, and the host node takes no work."""
+
+    def __init__(self) -> None:
+        self.host = world.make_node()
+        self.owner = identity_for_user(user_create("alice"))
+        self.first, self.second = world.make_node(), world.make_node()
+        Onboarding.objects.filter(node=self.host).delete()
+        for node in (self.first, self.second):
+            node_beat(node, timezone.now(), starting=True)
+        BackupRepository.objects.create(address="/backups", sealed=b"", restic_id="1", schedule="0 3 * * *")
+
+    def volume(self, name: str, *, saved: bool = True, node: Node | None = None) -> Volume:
+        folder = folder_name(self.owner.did)
+        row = volume_mounted(
+            node or self.first, owner=self.owner, folder=folder, name=name, now=timezone.now()
+        )
+        if saved:
+            self.save(row, hours_ago=3)
+        return row
+
+    def save(self, volume: Volume, *, hours_ago: float) -> Snapshot:
+        place = {"node": volume.node, "owner": self.owner, "folder": volume.folder, "name": volume.name}
+        at = timezone.now() - timedelta(hours=hours_ago)
+        return Snapshot.objects.create(restic_id=uuid.uuid4().hex, volume=volume, created_at=at, **place)
+
+    def deploy(self, tree: dict[str, Any], **asked: Any) -> Deployment:
+        row = world.submit(self.host, self.owner, tree, **asked)
+        played(row)
+        Volume.objects.filter(last_allocation="").update(last_allocation=f"{row.pk}_here.db")
+        return row
+
+    def lost(self, *names: str) -> Deployment:
+        """Return a service with these volumes whose machine has just been lost."""
+        for name in names:
+            self.volume(name)
+        row = self.deploy(database(*names))
+        lose(self.first)
+        step(row)
+        return row
+
+    def start(self, row: Deployment) -> None:
+        deployment_start(row.pk, actor=self.owner.did, name="alice", now=timezone.now())
+        step(row)
+
+
+@pytest.fixture
+def lab(db: None, monkeypatch: pytest.MonkeyPatch) -> Lab:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    made = Lab()
+    monkeypatch.setenv("DMS_NODE_ID", str(made.host.pk))
+    return made
+
+
+def step(row: Deployment) -> None:
+    """Let the sweeps and the workers do what they can, without the pause between two bidding rounds."""
+    for _ in range(2):
+        row.bid_requests.update(created_at=F("created_at") - timedelta(hours=1))
+        played(row)
+    recoveries_tidy()
+
+
+def restores() -> list[Transfer]:
+    return list(Transfer.objects.filter(state__in=TRANSFER_OPEN).order_by("name"))
+
+
+def finish(restore: Transfer) -> None:
+    """Store what the worker stores for a restore that succeeds."""
+    asked = progress.request_of(restore, progress.source_of(restore))
+    progress.copy_open(restore, asked)
+    transfer_set(restore, TransferState.FINISHING)
+    progress.transfer_done(restore, asked)
+
+
+def recovered(row: Deployment) -> None:
+    assert restores()
+    for restore in restores():
+        finish(restore)
+    step(row)
+
+
+def runs_on(row: Deployment) -> list[Node]:
+    told = row.instances.filter(desired="run").exclude(status__in=states.ALLOCATION_TERMINAL)
+    return [instance.node for instance in told]
+
+
+def names_on(node: Node) -> list[str]:
+    """Return the names of a node's volumes, without the time in those that are kept."""
+    rows = Volume.objects.filter(node=node, delete_wanted=False)
+    return [name.partition("-20")[0] for name in rows.values_list("name", flat=True)]
+
+
+def timeline(row: Deployment) -> str:
+    return "\n".join(row.events.values_list("text", flat=True))
+
+
+def back(node: Node) -> None:
+    node_beat(node, timezone.now())
+
+
+def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_they_are(lab: Lab) -> None:
+    data, _ = lab.volume("data"), lab.volume("logs")
+    newest = lab.save(data, hours_ago=2)
+    row = lab.deploy(database("data", "logs"))
+    lose(lab.first)
+    step(row)
+    of_data, of_logs = restores()
+    assert (of_data.snapshot, of_data.target) == (newest.restic_id, lab.second)
+    assert row.reason == f"restoring the volumes of here on {lab.second.name} from their backups"
+    finish(of_data)
+    step(row)
+    assert (runs_on(row), names_on(lab.first), restores()) == ([], ["data", "logs"], [of_logs])
+    assert lab.second not in {volume.node for volume in volumes_to_save()}
+
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
+    assert (names_on(lab.first), names_on(lab.second)) == (["data-lost", "logs-lost"], ["data", "logs"])
+    data.refresh_from_db()
+    for told in (timeline(row), Notice.objects.get(title__endswith="goes on from its backup").text):
+        assert f"which is 2 h old; the one on {lab.first.name} is kept as {data.name}" in told
+        assert "which is 3 h old" in told and "stays behind" not in told
+    assert {volume.node for volume in volumes_to_save()} == {lab.second}
+    assert {snapshot.volume.node for snapshot in Snapshot.objects.all()} == {lab.second}
+
+
+def test_after_the_return_the_old_volume_is_never_taken_and_outlives_the_deployment(lab: Lab) -> None:
+    row = lab.lost("data")
+    recovered(row)
+    back(lab.first)
+    changed(row, database("data", execution={"type": "process", "cmd": ["other"]}))
+    step(row)
+    assert runs_on(row) == [lab.second]
+    stop_ask(row, "enough")
+    step(row)
+    lab.start(row)
+    assert runs_on(row) == [lab.second]
+    stop_ask(row, "enough")
+    step(row)
+    assert [left.volume.node for left in leftovers_of(row, [row.pk], lab.owner)] == [lab.second]
+    assert runs_on(lab.deploy(database("data"), name="later")) == [lab.second]
+
+
+def test_a_second_loss_takes_the_backup_of_the_new_place_to_the_first_machine(lab: Lab) -> None:
+    row = lab.lost("data")
+    recovered(row)
+    back(lab.first)
+    later = lab.save(Volume.objects.get(name="data"), hours_ago=1)
+    lab.save(Volume.objects.get(node=lab.first), hours_ago=0)
+    lose(lab.second)
+    step(row)
+    assert [restore.snapshot for restore in restores()] == [later.restic_id]
+    recovered(row)
+    assert runs_on(row) == [lab.first]
+    assert (names_on(lab.first), names_on(lab.second)) == (["data", "data-lost"], ["data-lost"])
+
+
+def test_the_loss_of_the_target_takes_the_restore_to_a_third_machine(lab: Lab) -> None:
+    row = lab.lost("data")
+    finish(restores()[0])
+    third = world.make_node()
+    lose(lab.second)
+    step(row)
+    assert (runs_on(row), names_on(lab.first), names_on(lab.second)) == ([], ["data"], [])
+    recovered(row)
+    assert runs_on(row) == [third]
+
+
+@pytest.mark.parametrize("whole", [0, 1, 2])
+def test_a_machine_that_returns_during_the_restore_goes_on_with_its_own_data(lab: Lab, whole: int) -> None:
+    row = lab.lost("data", "logs")
+    for restore in restores()[:whole]:
+        finish(restore)
+    back(lab.first)
+    step(row)
+    assert (row.status, runs_on(row), restores()) == (states.RUNNING, [lab.first], [])
+    assert (names_on(lab.first), names_on(lab.second)) == (["data", "logs"], [])
+    assert f"{lab.first.name} is back, and has the newest data" in timeline(row)
+
+
+def test_nothing_is_restored_before_the_lease_of_the_machine_is_over(lab: Lab) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    Node.objects.filter(pk=lab.first.pk).update(lost_at=timezone.now())
+    step(row)
+    assert (runs_on(row), restores()) == ([lab.first], [])
+
+
+@pytest.mark.parametrize("why", ["the volume logs has no backup", "this site has no backups set up"])
+def test_without_a_backup_of_each_volume_it_waits_for_its_machine_and_says_so_once(
+    lab: Lab, why: str
+) -> None:
+    lab.volume("data")
+    logs = lab.volume("logs", saved=False)
+    Snapshot.objects.filter(pk=lab.save(logs, hours_ago=9).pk).update(volume=None)  # of a deleted namesake
+    if "site" in why:
+        BackupRepository.objects.all().delete()
+    row = lab.deploy(database("data", "logs"))
+    lose(lab.first)
+    step(row)
+    step(row)
+    assert (row.status, row.instances.count(), restores()) == (states.UPDATING, 1, [])
+    assert timeline(row).count(f"here waits for {lab.first.name}, which has its volumes: {why}") == 1
+    assert Notice.objects.filter(title__endswith="waits for its lost machine").count() == 1
+    back(lab.first)
+    step(row)
+    assert runs_on(row) == [lab.first]
+
+
+def test_its_owner_can_let_it_go_on_without_its_data(lab: Lab) -> None:
+    lab.volume("data", saved=False)
+    row = lab.deploy(database("data"))
+    lose(lab.first)
+    step(row)
+    tree = database("data", word="stay_down")
+    tree["nodes"]["here"]["peer"] = lab.second.peer_id
+    changed(row, tree)
+    step(row)
+    assert runs_on(row) == [lab.second]
+    assert f"the volume data stays behind on {lab.first.name}" in timeline(row)
+
+
+def damaged(restore: Transfer) -> None:
+    transfer_end(restore, TransferState.FAILED, "it is damaged")
+
+
+@pytest.mark.parametrize(("end", "why"), [(damaged, "it is damaged"), (transfer_cancel, "it was cancelled")])
+def test_after_a_failed_restore_it_waits_says_why_and_tries_again_later(
+    lab: Lab, end: Callable[[Transfer], None], why: str
+) -> None:
+    row = lab.lost("data", "logs")
+    of_data, of_logs = restores()
+    finish(of_data)
+    end(of_logs)
+    step(row)
+    assert (runs_on(row), restores(), names_on(lab.second)) == ([], [], [])
+    assert not row.instances.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
+    assert f"the restore of the volume logs has failed: {why}; the next try is at" in timeline(row)
+
+    pause = timedelta(seconds=NUMBERS.recovery_again_s)
+    Transfer.objects.update(changed_at=F("changed_at") - pause)
+    Node.objects.update(lost_at=F("lost_at") - pause)
+    Volume.objects.filter(delete_wanted=True).delete()
+    step(row)
+    recovered(row)
+    assert runs_on(row) == [lab.second]
+
+
+def test_a_restore_that_is_refused_counts_as_failed(lab: Lab) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    Snapshot.objects.update(owner=None)
+    lose(lab.first)
+    step(row)
+    assert (runs_on(row), Transfer.objects.get().state) == ([], TransferState.FAILED)
+    assert "no longer knows the owner of the volume data; the next try is at" in timeline(row)
+
+
+def test_a_machine_with_a_namesake_or_without_room_does_not_bid(lab: Lab) -> None:
+    other = lab.volume("data", saved=False, node=lab.second)
+    row = lab.lost("data")
+    assert (runs_on(row), restores()) == ([], [])
+    assert any("must not overwrite" in reason["message"] for reason in row.reasons)
+    other.delete()
+    Snapshot.objects.update(size_bytes=1 << 50)
+    step(row)
+    assert row.instances.count() == 1
+
+
+def test_a_volume_that_its_service_leaves_out_begins_empty_and_is_kept_too(lab: Lab) -> None:
+    lab.volume("data")
+    lab.volume("cache", saved=False)
+    row = lab.deploy(database("data", "cache", backup={"leave_out": ["/cache"]}))
+    lose(lab.first)
+    step(row)
+    recovered(row)
+    assert (runs_on(row), names_on(lab.first)) == ([lab.second], ["cache-lost", "data-lost"])
+    assert f"the volume cache begins empty on {lab.second.name}" in timeline(row)
+
+
+def test_an_unnamed_volume_comes_back_as_such_and_the_old_one_becomes_a_named_one(lab: Lab) -> None:
+    declared = {"deployment_name": "shop", "allocation_name": "db", "destination": "/rows"}
+    Volume.objects.filter(pk=lab.volume("shop_db_rows").pk).update(**declared)
+    row = lab.deploy(database(), name="shop")
+    Volume.objects.update(deployment_key=row.pk)
+    lose(lab.first)
+    step(row)
+    recovered(row)
+    assert Volume.objects.get(deployment_key=row.pk, **declared).node == lab.second
+    assert Volume.objects.get(node=lab.first).deployment_name == ""
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_it_waits_while_other_work_may_still_write_to_its_volume_there(lab: Lab, stopped: bool) -> None:
+    lab.volume("data")
+    other = lab.deploy(database("data", word="stay_down"), name="other")
+    row = lab.deploy(database("data"))
+    lose(lab.first)
+    if stopped:
+        stop_ask(other, "enough")
+    step(other)
+    step(row)
+    assert (runs_on(row), restores()) == ([], [])
+    assert f"the deployment {other.pk[:8]} may still use them there" in timeline(row)
+
+
+def test_other_deployments_follow_a_shared_volume_which_is_restored_once(lab: Lab) -> None:
+    lab.volume("data")
+    stopped = lab.deploy(database("data", word="stay_down"), name="stopped")
+    stop_ask(stopped, "enough")
+    step(stopped)
+    rows = [lab.deploy(database("data"), name=name) for name in ("a", "b")]
+    lose(lab.first)
+    for row in (*rows, *rows):
+        step(row)
+    (restore,) = restores()
+    finish(restore)
+    for row in (*rows, *rows):
+        step(row)
+    back(lab.first)
+    lab.start(stopped)
+    assert [runs_on(row) for row in (*rows, stopped)] == [[lab.second]] * 3
+
+
+@pytest.mark.parametrize("launching", [False, True])
+def test_a_stop_ends_the_restore_and_a_start_begins_it_again(lab: Lab, launching: bool) -> None:
+    if launching:
+        lab.volume("data")
+        lose(lab.first)
+    row = lab.deploy(database("data")) if launching else lab.lost("data")
+    finish(restores()[0])
+    stop_ask(row, "enough")
+    step(row)
+    assert (row.status, names_on(lab.first), names_on(lab.second)) == (states.COMPLETED, ["data"], [])
+    Volume.objects.filter(delete_wanted=True).delete()
+    lab.start(row)
+    assert runs_on(row) == []
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
+
+
+@pytest.mark.parametrize("asleep", [False, True])
+def test_what_was_stopped_or_asleep_at_the_loss_starts_from_its_backup_however_long_that_takes(
+    lab: Lab, asleep: bool
+) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    stop_ask(row, "enough")
+    if asleep:
+        sleep_begin(row, timezone.now())
+    step(row)
+    lose(lab.first)
+    step(row)
+    assert restores() == []
+    lab.start(row)
+    Deployment.objects.update(deadline_at=timezone.now() - timedelta(hours=1))
+    step(row)
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
+
+
+def test_an_update_with_a_further_volume_waits_for_the_restore_beyond_its_own_time(lab: Lab) -> None:
+    row = lab.lost("data")
+    changed(row, database("data", "fresh"))
+    step(row)
+    Update.objects.update(changed_at=timezone.now() - timedelta(days=1))
+    step(row)
+    assert runs_on(row) == []
+    recovered(row)
+    assert (row.status, runs_on(row), row.allocations.get().version.number) == (
+        states.RUNNING,
+        [lab.second],
+        2,
+    )
+    assert names_on(lab.first) == ["data-lost"]
+
+
+def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
+    row = lab.lost("data")
+    leave(lab.first, timezone.now())
+    Onboarding.objects.filter(node=lab.first).delete()
+    recovered(row)
+    assert runs_on(row) == [lab.second]
+
+
+def test_a_machine_that_only_declines_keeps_the_service_with_its_volumes(lab: Lab) -> None:
+    row = lab.lost("data")
+    back(lab.first)
+    Node.objects.filter(pk=lab.first.pk).update(draining_at=timezone.now())
+    step(row)
+    step(row)
+    assert (runs_on(row), restores()) == ([], [])
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_the_folder_gets_its_new_name_when_the_machine_is_back(
+    lab: Lab, tmp_path: Path, deleted: bool
+) -> None:
+    volume = lab.volume("data")
+    folder = folder_of(tmp_path, volume.folder, "data")
+    folder.mkdir(parents=True)
+    (folder / "rows").write_text("the last ones")
+    volume_rename(volume, "kept")
+    volumes_found(lab.first, found_folders(tmp_path), timezone.now())
+    assert list(Volume.objects.values_list("name", "missing_at")) == [("kept", None)]
+    if deleted:
+        volume_delete(Volume.objects.get())
+    for _ in range(2):
+        volumes_set_aside(lab.first, partial(set_aside, tmp_path))
+    volume.refresh_from_db()
+    assert [path.name for path in folder.parent.iterdir()] == [volume.name]
+    assert (volume.name == "kept") != deleted and not volume.renamed_from
+    assert (folder.with_name(volume.name) / "rows").read_text() == "the last ones"
+
+
+def test_the_plan_warns_of_what_would_keep_the_data_from_coming_back(lab: Lab) -> None:
+    def warned(tree: dict[str, Any]) -> str:
+        warnings = plan(owner=lab.owner, node=lab.host, ensemble=tree).warnings
+        assert all(warning.hint and warning.path == "nodes.here.failure_recovery" for warning in warnings)
+        return "\n".join(warning.message for warning in warnings)
+
+    volume = lab.volume("data")
+    assert warned(database("data")) == ""
+    assert "db writes to /srv, which is a path of its machine" in warned(database("data", "/srv"))
+    volume_leave_out(volume, left_out=True)
+    assert "data has no backup schedule, because its owner leaves it out" in warned(database("data"))
+    Snapshot.objects.all().delete()
+    assert "the volume data has no backup yet" in warned(database("data"))
+    BackupRepository.objects.update(schedule="")
+    assert "the volumes of here have no backup schedule" in warned(database("data"))
+    BackupRepository.objects.all().delete()
+    assert warned(database("data")) == "here would wait for its lost machine: this site has no backups set up"
+    assert warned(database("data", word="redeploy")) == ""
+    assert "this site has no backups set up" in timeline(lab.deploy(database("data")))
+
+
+@ACROSS
+def test_another_site_is_not_asked_and_its_bid_does_not_count(here: House, there: Provider) -> None:
+    alone = played_site.submitted(here, spec={"failure_recovery": "restore"})
+    assert alone.bid_requests.get().unanswered == {there.other.did: OWN_MACHINES}
+    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    nodes = {"n": {"allocations": ["one"], "failure_recovery": "restore"}, "m": {"allocations": ["two"]}}
+    request = played_site.bids_in(played_site.submitted(here, allocations=allocations, nodes=nodes))
+    assert [bid.ensemble_node for bid in Bid.objects.filter(request=request).exclude(node__site="")] == ["m"]
+
+
+@ACROSS
+@pytest.mark.parametrize("release", [played_site.CHANGING])
+def test_with_its_volumes_on_a_lost_site_it_waits_and_says_why(here: House, there: Provider) -> None:
+    there.states = {"db": "running"}
+    row = played_site.running(here, there, **database("data", word="redeploy"))
+    node = row.allocations.get().node
+    assert Volume.objects.get(name="data").node == node
+    changed(row, database("data"))
+    played_site.take_work(here)
+    played_site.silent_for(2 * LATE)
+    step(row)
+    assert not Allocation.objects.filter(node=here.node).exists()
+    assert "only if that is on a machine of this site" in timeline(row)
+
+
+@ACROSS
+def test_it_does_not_move_to_another_site(here: House, there: Provider) -> None:
+    played_site.bids_in(played_site.submitted(here))  # the machine of the other site is known from its bid
+    played_site.take_work(here)
+    row = played_site.submitted(here, spec={"failure_recovery": "restore"})
+    played(row)
+    with pytest.raises(Refusal, match="works only on the machines of this site"):
+        route_of(row, there.peer_id)
