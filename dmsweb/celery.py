@@ -4,6 +4,7 @@ results."""
 from __future__ import annotations
 
 import os
+import socket
 from typing import Any
 
 from celery import Celery
@@ -44,6 +45,13 @@ app.conf.update(
     broker_transport_options={
         "socket_connect_timeout": 2,
         "socket_timeout": 2,
+        # A worker only waits for Redis, so it would never notice that a cut has ended its connection.
+        "socket_keepalive": True,
+        "socket_keepalive_options": {
+            socket.TCP_KEEPIDLE: 4,
+            socket.TCP_KEEPINTVL: 2,
+            socket.TCP_USER_TIMEOUT: 10_000,
+        },
         # Do not note in Redis which messages a worker has taken: that takes as long as a short task, and the sweep
         # finds the work of a lost message.
         "ack_emulation": False,

@@ -40,10 +40,7 @@ services:
   db:
     image: {image}
     volumes: ["kept:{data}"]
-    healthcheck:
-      test: psql -Atc "select string_agg(what, ',') from money" | grep -x 'saved,too late'
-      interval: 2s
-      start_period: 2m
+    healthcheck: {{test: [CMD, pg_isready], interval: 2s, start_period: 2m}}
 volumes: {{kept: {{name: {kept}}}}}
 """
 
@@ -143,3 +140,5 @@ def test_postgresql_comes_back_from_its_backup_and_the_lost_volumes_are_kept(
         (first.name, "healthy"),
         (second.name, "healthy"),
     ]
+    rescued = site.cli("exec", "rescue", "db", "--", "psql", "-Atc", "select what from money")
+    assert rescued.stdout.splitlines() == ["saved", "too late"]
