@@ -35,6 +35,7 @@ from deployments.services.series import kept_by_arrays
 from deployments.services.sleep import sleep_end
 from deployments.services.timeline import announce
 from deployments.storage.volume.unnamed import unnamed_drop
+from node.hosts.selectors import leader_node
 from node.machine.services.kept import kept_drop
 from node.wake import node_queue, wake
 
@@ -91,8 +92,8 @@ def _mark(keys: list[str], actor: str) -> int:
         for row in rows:
             announce(row)
         unnamed_drop()
-        for node_id in {row.orchestrator_id for row in rows}:
-            wake(TAKE_AWAY, queue=node_queue(node_id))
+        if rows:
+            wake(TAKE_AWAY, queue=node_queue(leader_node().pk))
     return len(rows)
 
 

@@ -6,23 +6,28 @@ embedded Redis' private socket), DMS_ALLOWED_HOSTS, DMS_PUBLIC_URL (https://... 
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import urlsplit
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.version import version
 from dmsweb.accounts.openid.rules.groups import group_rules
+from dmsweb.database.address import DatabaseAddress, listed
 from dmsweb.database.record import client_name, refuse_another
 from dmsweb.env import env_bool, env_int, env_list, env_text, tls_self
 from dmsweb.home import Home
+from dmsweb.launch import shared
 from dmsweb.launch.broker import broker_url
 from dmsweb.launch.environment import place
 
 BASE_DIR = ROOT
 DMS_HOME = Home.from_environment()
 DMS_HOME.create()
+# A host that has joined got the site's variables. Commands that open the database need them, too.
+os.environ.update(shared.of_host(DMS_HOME))
 
 DEBUG = env_bool("DMS_DEBUG", False)
 SECRET_KEY = env_text("DMS_SECRET_KEY") or DMS_HOME.secret("django")
@@ -209,44 +214,21 @@ def _databases() -> dict[str, dict[str, Any]]:
             # Every envelope writes a nonce. In a separate file these writes never wait for others.
             "nonces": _sqlite("nonces.sqlite3"),
         }
-    parts = urlsplit(url)
-    if parts.scheme not in {"postgresql", "postgres"}:
-        raise ValueError(
-            f"DATABASE_URL: {parts.scheme!r} is not supported; give postgresql://user:pw@host/name"
-        )
-    try:
-        port = str(parts.port or "")
-    except ValueError:
-        # The text of the error may contain a part of the password.
-        raise ValueError(
-            "DATABASE_URL: the port is not a number; in a password / is %2F, # is %23, ? is %3F and @ is %40"
-        ) from None
+    address = DatabaseAddress.parse(url)
+    servers = listed(address.servers)
     return {
         "default": {
-            "ENGINE": "django.db.backends.postgresql",
-            "NAME": unquote(parts.path.lstrip("/")),
-            "USER": unquote(parts.username or ""),
-            "PASSWORD": unquote(parts.password or ""),
-            "HOST": unquote(parts.hostname or ""),
-            "PORT": port,
+            "ENGINE": "dmsweb.database.postgresql",
+            "NAME": address.name,
+            "USER": address.user,
+            "PASSWORD": address.password,
+            "HOST": servers["host"],
+            "PORT": servers["port"],
             "CONN_MAX_AGE": 60,
             "CONN_HEALTH_CHECKS": True,
             # options of libpq, such as sslmode=verify-full and sslrootcert=/etc/ssl/db.pem
-            "OPTIONS": _timeouts() | client_name(DMS_HOME) | dict(parse_qsl(parts.query)),
+            "OPTIONS": {**address.defaults(), **client_name(DMS_HOME), **address.options},
         }
-    }
-
-
-def _timeouts() -> dict[str, str]:
-    """Return the timeouts after which a silent server counts as lost. The kernel's defaults are several minutes."""
-    silent_s = int(NUMBERS.database_silent_s)
-    probe_s = max(1, silent_s // 3)
-    return {
-        "connect_timeout": str(silent_s),
-        "tcp_user_timeout": str(silent_s * 1000),
-        "keepalives_idle": str(probe_s),
-        "keepalives_interval": str(probe_s),
-        "keepalives_count": "2",
     }
 
 
@@ -271,10 +253,8 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 REDIS_URL = env_text("REDIS_URL") or broker_url(DMS_HOME)
 CHANNEL_LAYERS = {
     "default": {
-        "BACKEND": "channels_redis.pubsub.RedisPubSubChannelLayer",
-        # With this option redis-py also repeats a command once on a broken connection. Without it, the first WebSocket
-        # after a restart of Redis fails.
-        "CONFIG": {"hosts": [{"address": REDIS_URL, "retry_on_timeout": True}], "prefix": "dms"},
+        "BACKEND": "dmsweb.sockets.layer.ChannelLayer",
+        "CONFIG": {"address": REDIS_URL, "prefix": "dms"},
     }
 }
 CACHES = {

@@ -27,9 +27,11 @@ from node.models import (
     BenchmarkRun,
     FirewallRule,
     ForeignContainer,
+    Host,
     Image,
     Invitation,
     KeptContainer,
+    Leadership,
     LoggerSettings,
     NetworkHost,
     Node,
@@ -402,3 +404,18 @@ class NetworkHostAdmin(ReadOnlyAdmin):
     """The site's one libp2p host."""
 
     list_display = ["holder", "pid", "state", "since", "beat_at", "detail"]
+
+
+@admin.register(Host)
+class HostAdmin(ReadOnlyAdmin):
+    """The nodes that have the site's keys."""
+
+    list_display = ["node", "url", "address"]
+    list_select_related = ["node"]
+
+
+@admin.register(Leadership)
+class LeadershipAdmin(ReadOnlyAdmin):
+    """The lease of the site's leader."""
+
+    list_display = ["term", "holder", "url", "since", "released"]

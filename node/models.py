@@ -15,6 +15,8 @@ from node.backup.models import BackupRepository as BackupRepository
 from node.backup.models import BackupRun as BackupRun
 from node.backup.models import Snapshot as Snapshot
 from node.firewall.models import FirewallRule as FirewallRule
+from node.hosts.models import Host as Host
+from node.hosts.models import Leadership as Leadership
 from node.image.models import Image as Image
 from node.notice.models import Channel as Channel
 from node.notice.models import Delivery as Delivery

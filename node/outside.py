@@ -3,7 +3,7 @@ start)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable
 
@@ -102,6 +102,16 @@ class Outside:
     mail_sender: Callable[[], str] = str
     # Returns what a worker node needs: database_url, redis_url, faults [(sentence, hint)], warnings.
     shared: Callable[[], dict[str, Any]] | None = None
+    # Makes this machine the first of several hosts, unless it is one. Raises Refusal.
+    hosts_begin: Callable[[], None] = lambda: None
+    # Returns the site's key, secret files and variables, for a new host.
+    host_kit: Callable[[], Mapping[str, object]] = dict
+    # Lets this worker node follow the leader from now on, if the site has several hosts.
+    leader_follow: Callable[[], None] = lambda: None
+    # Says whether a folder is on a file system of the network.
+    is_shared_folder: Callable[[str], bool] = lambda path: False
+    # Returns the IP address of a host's name, or the name if it has none.
+    address_of: Callable[[str], str] = str
     # Returns the id of a repository of backups, which it makes if the address has none. Raises Refusal.
     repository_open: Callable[[Location], str] | None = None
     # Tries whether a storage takes files. Raises Refusal.

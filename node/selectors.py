@@ -14,6 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, bound_to, sees_all
+from node.hosts.rules.lease import own_term
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.rules.resources import Resources
@@ -35,7 +36,10 @@ from node.models import (
 
 
 def host_node() -> Node:
-    """Return the node whose key is the site's: the first one, made by `./dms up`."""
+    """Return the node whose key is the site's: the first one, made by `./dms up`.
+
+    It stays the site's identity when its machine is gone. `node.hosts.selectors.leader_node` is the machine that acts.
+    """
     node = _first_node()
     if node is None:
         raise Refusal("not_found", "this site has no node yet", status=404, hint=f"start the site: {DMS} up")
@@ -88,6 +92,11 @@ def local_node() -> Node:
         what = f"node {key or name} not found" if key or name else "this site has no node yet"
         raise Refusal("not_found", what, status=404, hint=f"start the site: {DMS} up")
     return node
+
+
+def site_node() -> Node:
+    """Return the node in whose name this process accepts requests: its own, but the first one under any leader."""
+    return host_node() if own_term() else local_node()
 
 
 def local_ids() -> tuple[UUID, str]:

@@ -19,6 +19,7 @@ class WorkersConfig(AppConfig):
         from workers.images.tags import digest_of, image_id_of
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
+        from workers.probes.network import address_of, is_shared_folder
         from workers.probes.ports import port_holder, site_ports
         from workers.remote.results import AllocationResults
         from workers.storage.backup.access import repository_open
@@ -42,6 +43,7 @@ class WorkersConfig(AppConfig):
         NODE.probe = MachineProbe(settings.DMS_HOME.path("work"))
         NODE.site_ports, NODE.port_holder = site_ports, port_holder
         NODE.repository_open, NODE.storage_try = repository_open, storage_try
+        NODE.is_shared_folder, NODE.address_of = is_shared_folder, address_of
         DEPLOYMENTS.logs = AllocationLogs()
         DEPLOYMENTS.container_name = container_name
         DEPLOYMENTS.terminals = AllocationTerminals()

@@ -3,6 +3,9 @@
 The supervisor unlocks the keystore once and passes the key to each child through an inherited pipe (DMS_KEYS_FD), so
 that scrypt takes its 256 MiB only once per start. A command beside a running site lets the site sign
 (`capabilities.key.rules.agent`). Without a running site, or if it needs the key itself, it unlocks the keystore.
+
+The key `dms` speaks for the site, or on a worker node for that node. A host that has joined has the site's key under
+that name, and the key of its own node beside it.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
 KEY_NAME = "dms"
+OWN_NAME = "node"
+OWN_FILE = ("secrets", "node-key.json")
 NONCE_BYTES = 12
 # The purpose of the sealed bytes. A value that was sealed for another purpose cannot be unsealed with this one.
 PURPOSE = b"dms:identity-key:1"
@@ -56,6 +61,26 @@ def node_key() -> PrivateKey:
             _node_key_check()
             key = _kept[KEY_NAME] = keystore.unseal(keystore.read(key_path()), passphrase())
         return key
+
+
+def own_key_path() -> Path:
+    """Return the path of the key that a host which has joined has for its own node."""
+    path: Path = settings.DMS_HOME.path(*OWN_FILE)
+    return path
+
+
+def own_key() -> PrivateKey:
+    """Return the key of this machine's node. It differs from `node_key` only on a host that has joined."""
+    key = node_key()
+    with _lock:
+        if OWN_NAME not in _kept and own_key_path().exists():
+            _kept[OWN_NAME] = keystore.unseal(keystore.read(own_key_path()), passphrase())
+        return _kept.get(OWN_NAME, key)
+
+
+def handed_on() -> dict[str, str]:
+    """Return the keys that the supervisor passes to its children, in libp2p's format as hex."""
+    return {KEY_NAME: node_key().marshal().hex(), OWN_NAME: own_key().marshal().hex()}
 
 
 def node_signer() -> Signer:
@@ -112,21 +137,13 @@ def _site_key() -> bytes:
     return hashlib.sha256(text.encode()).digest()
 
 
-def _from_pipe() -> PrivateKey | None:
-    descriptor = os.environ.pop("DMS_KEYS_FD", "")
-    if not descriptor:
-        return None
-    with os.fdopen(int(descriptor), "rb") as pipe:
-        document = json.loads(pipe.read())
-    return PrivateKey.unmarshal(bytes.fromhex(document[KEY_NAME]))
-
-
 def _here() -> PrivateKey | None:
     """Return the node's key if this process keeps it or got it through the pipe."""
-    key = _kept.get(KEY_NAME) or _from_pipe()
-    if key is not None:
-        _kept[KEY_NAME] = key
-    return key
+    if descriptor := "" if KEY_NAME in _kept else os.environ.pop("DMS_KEYS_FD", ""):
+        with os.fdopen(int(descriptor), "rb") as pipe:
+            document = json.loads(pipe.read())
+        _kept.update({name: PrivateKey.unmarshal(bytes.fromhex(text)) for name, text in document.items()})
+    return _kept.get(KEY_NAME)
 
 
 def _node_key_check() -> None:

@@ -96,6 +96,7 @@ _MACHINE = (
             "drain",
             "graph",
             "hardware",
+            "hosts",
             "image",
             "logger",
             "metrics",

@@ -45,6 +45,8 @@ DEADLINES: Mapping[str, Mapping[str, float]] = MappingProxyType(
         }
     }
 )
+# `DMS_FAILOVER=1` sets both, so that work outlasts a failover of the database and a change of the leader.
+FAILOVER: Mapping[str, float] = MappingProxyType({"job_lease_s": 90.0, "part_lost_s": 98.0})
 
 
 @dataclass(init=False, frozen=True, eq=False, repr=False)
@@ -405,6 +407,12 @@ class Numbers(BidNumbers):
     node_beat_s: float = 5.0  # between two reports of a node's worker
     node_lost_after_s: float = 20.0  # a node without a report for so long is lost
     database_silent_s: float = 12.0  # a connection to a database server ends after so long without an answer
+    database_next_server_s: float = (
+        3.0  # of several database servers, each gets so long to accept a connection
+    )
+    lead_look_s: float = 2.0  # between two renewals of the leader's lease, and two looks of the others at it
+    lead_s: float = 15.0  # the leader acts for so long after a renewal began
+    takeover_s: float = 20.0  # another host leads when the lease stood still for so long; longer than lead_s
     stall_s: float = 15.0  # a worker without a report for so long was stalled, and heard nobody
     late_shown_s: float = 30.0  # periodic work that is so late makes the site count as busy
     node_look_s: float = 3.0  # between two checks for lost nodes
@@ -640,6 +648,9 @@ class Numbers(BidNumbers):
                 values[field.name] = int(text) if field.type == "int" else float(text)
             except ValueError:
                 raise ValueError(f"{name}={text!r} is not a number; unset it or give a number") from None
+        # One of the two without the other could let work run twice.
+        if environ.get("DMS_FAILOVER") == "1" and not values.keys() & FAILOVER.keys():
+            values |= FAILOVER
         return cls(**values)
 
 

@@ -17,10 +17,15 @@ from node.wake import wake
 RESOURCES_FREED = "workers.tasks.orchestrate.room"
 
 
-def resources_freed(node: Node) -> None:
-    """Complete a drain and advance queued deployments, where that is now possible."""
+def drain_complete(node: Node) -> None:
+    """Complete the node's drain, if nothing runs there any more."""
     if node.draining_at is not None and node.drained_at is None:
         drained(node, timezone.now())
+
+
+def resources_freed(node: Node) -> None:
+    """Complete a drain and advance queued deployments, where that is now possible."""
+    drain_complete(node)
     if not queue.waiting(node).exists():
         return
     following = queue.next_ones(node, usage_of(node))

@@ -41,9 +41,9 @@ from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
 from deployments.storage.recovery.progress import recoveries_of
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
+from node.hosts.selectors import leader_node
 from node.models import Node
 from node.peers.selectors.names import SiteNames
-from node.selectors import host_node
 from node.workers.selectors import awake_at
 
 MACHINE: Final = (
@@ -219,7 +219,7 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         name=name,
         lost_at=lost_at,
         offline=left_at is not None
-        and key != host_node().pk,  # a host node that starts stops its instances itself
+        and key != leader_node().pk,  # a leader that starts stops its instances itself
         draining=draining_at is not None,
         reclaimed=(vacate_by is not None and vacate_by <= now)
         or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),

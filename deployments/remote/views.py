@@ -20,7 +20,7 @@ from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
-from node.selectors import SEES_PEERS, local_node
+from node.selectors import SEES_PEERS, site_node
 
 LIST = "/dms/node/deployment/list"
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -35,7 +35,7 @@ def job_list(request: HttpRequest) -> HttpResponse:
     identity = identity_of(request)
     context = {
         "jobs": jobs(identity),
-        "node": local_node(),
+        "node": site_node(),
         "may_stop": invocation.may(identity, SHUTDOWN),
         "sees_requests": _sees_requests(identity),
     }

@@ -84,6 +84,10 @@ RULES: Final = (
         ),
     ),
     Rule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),
+    Rule(
+        "what makes this machine one of several hosts; invite the others again",
+        ("secrets/hosts.json", "secrets/node-key.json", "secrets/worker.json"),
+    ),
     DATABASES,
     Rule("restic's cache, and the files that a backup or a proof is working on", ("work/backups",)),
     Rule("logs of the site's processes", ("log",)),

@@ -116,6 +116,7 @@ def _prepare(
     from dmsweb.backup import databases, rows
     from dmsweb.database.schema import migrate_if_needed
     from node.actors import nonces
+    from node.hosts.services import hosts_forget
 
     databases.check_known(manifest)
     if databases.in_use() and not force:
@@ -130,6 +131,7 @@ def _prepare(
     migrate_if_needed(progress)
     logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
     manifest["left_out"][:0] = rows.mark_missing((staged, home.root), logs=bool(logs))
+    hosts_forget()
     source.complete(home, manifest, progress)
     until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
     nonces.floor_set(until_ns)

@@ -188,6 +188,8 @@ def status(home: Home) -> dict[str, Any]:
         # checkout.
         "version": site.get("version", "") if running else version(),
         "network": site.get("network", ""),
+        # None in a site with one host.
+        "leads": site.get("leads"),
         "processes": [
             {
                 "name": entry["name"],

@@ -14,9 +14,11 @@ import json
 import os
 import socket
 import sys
+from collections.abc import Callable
 from typing import IO, Any
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.launch.preparing import Prepared
 from dmsweb.launch.processes.forking import serve
 
 
@@ -62,25 +64,25 @@ def _report(report: IO[str]) -> int:
     return 0
 
 
-def _prepare(progress: Any) -> dict[str, Any]:
+def _prepare(progress: Callable[[str], None]) -> Prepared:
+    from capabilities.key import custody
+    from dmsweb.setup import hosts
     from dmsweb.setup.prepare import prepare
-    from node.models import Node, Peer
+    from node.models import Peer
 
     prepared = prepare(progress)
-    node = Node.objects.only("id").get(peer_id=prepared.peer_id)
-    return {
-        "keys": prepared.keys,
-        "admin_password": prepared.admin_password,
-        "did": prepared.did,
-        "peer_id": prepared.peer_id,
-        "node_id": str(node.pk),
-        "first_start": prepared.first_start,
-        "release": prepared.release,
-        "knows_sites": Peer.objects.exists(),
-    }
+    node = hosts.lead_begin()
+    return Prepared(
+        keys=custody.handed_on(),
+        admin_password=prepared.admin_password,
+        did=node.identity.did,
+        peer_id=node.peer_id,
+        node_id=str(node.pk),
+        knows_sites=Peer.objects.exists(),
+    )
 
 
-def _join(progress: Any) -> dict[str, Any]:
+def _join(progress: Callable[[str], None]) -> Prepared:
     from dmsweb.setup.worker_node import join_site
 
     return join_site(os.environ["DMS_JOIN_AS"], progress)

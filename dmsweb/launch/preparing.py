@@ -10,12 +10,30 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import NotRequired, TypedDict
 
 from dmsweb.home import Home
 from dmsweb.launch.processes.forking import Forkable
 from dmsweb.launch.processes.logs import last_line
 from dmsweb.launch.report import StartFault
+
+
+class Prepared(TypedDict):
+    """The result of a preparation. `keys` has the private keys by name, in libp2p's format as hex.
+
+    The ids are those of this machine's node. `admin_password` is set only at the start that created the administrator.
+    """
+
+    keys: dict[str, str]
+    did: str
+    peer_id: str
+    node_id: str
+    admin_password: str | None
+    # Only a site has it.
+    knows_sites: NotRequired[bool]
+    # Only a worker node has them.
+    name: NotRequired[str]
+    host_did: NotRequired[str]
 
 
 class Preparing:
@@ -25,7 +43,7 @@ class Preparing:
         self._progress = progress
         self._log = home.path("log", "prepare.log")
         self._buffer = b""
-        self.result: dict[str, Any] | None = None
+        self.result: Prepared | None = None
         reader, writer = os.pipe()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         # It has the site's code in memory: the site's other processes are its forks.
@@ -78,6 +96,9 @@ class Preparing:
     def stop(self) -> None:
         """Kill the child, and the fork that prepares the site, if they still run."""
         self.forkable.close()
+        if self.result is None and self.reader >= 0:
+            os.close(self.reader)
+            self.reader = -1
         if self.process.poll() is None:
             with suppress(ProcessLookupError):
                 os.killpg(self.process.pid, signal.SIGKILL)  # with the fork that prepares

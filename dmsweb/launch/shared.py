@@ -6,13 +6,16 @@ Standard library only. A worker node stores both addresses in its home, in a fil
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from capabilities.rules import hosts
+from dmsweb.database.address import SCHEMES, DatabaseAddress
 from dmsweb.env import env_text
 from dmsweb.home import Home, write_private
+from dmsweb.launch.hosts import membership
 
 DATABASE_HINT = "DATABASE_URL=postgresql://USER:PASSWORD@HOST:5432/NAME"
 BROKER_HINT = (
@@ -39,22 +42,33 @@ class Shared:
 
     def loopback(self) -> list[str]:
         """Return the names of the variables with a loopback address."""
-        urls = {"DATABASE_URL": self.database_url, "REDIS_URL": self.redis_url}
-        return [name for name, url in urls.items() if loopback(url)]
+        named = {
+            "DATABASE_URL": database_hosts(self.database_url),
+            "REDIS_URL": [urlsplit(self.redis_url).hostname or ""],
+        }
+        return [name for name, listed in named.items() if any(hosts.loopback(host) for host in listed)]
 
     def environment(self) -> dict[str, str]:
         """Return the environment variables for the processes of a worker node."""
         return {"DATABASE_URL": self.database_url, "REDIS_URL": self.redis_url, "DMS_HOST_DID": self.host_did}
 
 
+def database_hosts(url: str) -> list[str]:
+    """Return the hosts of a database's address; none if it is not that of a PostgreSQL."""
+    try:
+        return [server.host for server in DatabaseAddress.parse(url).servers]
+    except ValueError:
+        return []
+
+
 def database_fault(url: str) -> str:
     """Return why other machines cannot use the database at `url`, or an empty text."""
-    parts = urlsplit(url)
     if not url:
         return "the database is SQLite, in the home of one machine"
-    if parts.scheme not in ("postgresql", "postgres"):
-        return f"DATABASE_URL names {parts.scheme or 'nothing'}, but only PostgreSQL can be shared"
-    if not parts.hostname or "%2f" in parts.hostname.lower():
+    scheme, colon, _ = url.partition(":")
+    if scheme not in SCHEMES:
+        return f"DATABASE_URL names {scheme if colon else 'nothing'}, but only PostgreSQL can be shared"
+    if not all(host and not host.startswith("/") for host in database_hosts(url)):
         return "DATABASE_URL names a socket of one machine"
     return ""
 
@@ -69,9 +83,10 @@ def broker_fault(url: str) -> str:
     return ""
 
 
-def loopback(url: str) -> bool:
-    """Say whether the address is a loopback address, which means another machine everywhere."""
-    return hosts.loopback(urlsplit(url).hostname or "")
+def at_address(url: str, address: str) -> str:
+    """Return the URL of a broker with another HOST:PORT."""
+    parts = urlsplit(url)
+    return parts._replace(netloc=f"{parts.netloc.rpartition('@')[0]}@{address}").geturl()
 
 
 def _file(home: Home) -> Path:
@@ -99,10 +114,28 @@ def kept(home: Home) -> Shared | None:
 
 def missing(home: Home) -> dict[str, str]:
     """Return the variables for the stored addresses, except those that the environment sets."""
+    if membership.is_host(home):
+        return of_host(home)
     known = kept(home)
-    return {name: value for name, value in known.environment().items() if not env_text(name)} if known else {}
+    return _unset(known.environment()) if known else {}
+
+
+def of_host(home: Home) -> dict[str, str]:
+    """Return the site's variables that a host got when it joined, except those that the environment sets."""
+    own = membership.read(home)
+    return _unset(own.settings) if own else {}
+
+
+def _unset(variables: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in variables.items() if not env_text(name)}
+
+
+def names_several(home: Home) -> bool:
+    """Say whether this machine's address of the database has several servers."""
+    return len(database_hosts(missing(home).get("DATABASE_URL") or env_text("DATABASE_URL"))) > 1
 
 
 def forget(home: Home) -> None:
     """Delete the stored addresses after this node has left the site."""
+    membership.file_of(home).unlink(missing_ok=True)
     _file(home).unlink(missing_ok=True)

@@ -9,6 +9,9 @@
 6. Until SIGTERM, SIGINT or SIGHUP, restart processes that end, and maintain the process table and the logs.
 7. At the end, send SIGTERM to all processes but Redis, SIGKILL after a grace period, and stop Redis last.
 
+In a site with several hosts, the elector says whether steps 2 to 6 are those of the leader or of a worker node. When
+that changes, or the lease is over, the supervisor kills the processes and begins again. So no process changes its role.
+
 The supervisor has one thread and uses only the standard library. It waits in select() and needs almost no CPU.
 """
 
@@ -16,7 +19,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import functools
 import os
 import select
 import shutil
@@ -24,44 +26,67 @@ import signal
 import socket
 import sys
 import time
+from dataclasses import dataclass, replace
 from typing import IO, Any
 
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.product import DMS, ROOT
+from capabilities.rules.product import DMS
 from capabilities.rules.version import version
 from dmsweb.env import tls_self
 from dmsweb.home import Home
-from dmsweb.launch import optional
+from dmsweb.launch import shared
 from dmsweb.launch.broker import broker_answers
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.hosts.election import Election, Following, Leading
 from dmsweb.launch.keeper import broker_take
-from dmsweb.launch.listen import listening, reachable, site_url
+from dmsweb.launch.listen import listening, reachable
 from dmsweb.launch.preparing import Preparing
 from dmsweb.launch.processes import recipes, table
-from dmsweb.launch.processes.child import Child, Recipe, own_parent_death_signal
+from dmsweb.launch.processes.child import Child, own_parent_death_signal
 from dmsweb.launch.processes.forking import Forkable
 from dmsweb.launch.processes.logs import last_line, rotate
 from dmsweb.launch.processes.readiness import Question, Working
 from dmsweb.launch.report import Report, StartFault
-from node.peers.rules import hosting
+from dmsweb.launch.roles import Role, SiteRole, WorkerRole
 
 TICK_STARTING_S = 0.05
 TICK_S = 1.0
 ROTATE_EVERY_S = 30.0
+LOOPBACK = "127.0.0.1"
+# The time that web processes get to finish their answers before a change of the role.
+ANSWER_S = 2.0
+# A failover may interrupt the start of a role. After so many failed starts in a row, the supervisor ends.
+FAILED_STARTS_MAX = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """The options of a supervisor. With `joins`, it is that of a worker node, which is called `name`."""
+
+    bind: str = LOOPBACK
+    port: int = 0
+    joins: bool = False
+    name: str = ""
+
+
+class RoleEnded(Exception):
+    """This machine may no longer run the processes of its role."""
 
 
 class Supervisor:
-    """The supervisor of a site, as the module describes it."""
+    """The supervisor of a machine, as the module describes it."""
 
-    def __init__(self, home: Home, bind: str, port: int, report: Report) -> None:
-        self.home, self.bind, self.report = home, bind, report
-        self.asked_port = port
-        self.port = 0
+    def __init__(self, home: Home, asked: Asked, report: Report) -> None:
+        self.home, self.asked, self.report = home, asked, report
         self.children: list[Child] = []
         self.keys: dict[str, str] = {}
         self.identity: dict[str, str] = {}
         self.stopping = False
         self.ready = False
-        self._listener: socket.socket
+        self._role: Role | None = None
+        self._election: Election | None = None
+        self._fence: Child | None = None
+        self._listener: socket.socket | None = None
         self._lock: IO[str] | None = None
         self._broker_lock: IO[str] | None = None
         self._preparing: Preparing | None = None
@@ -69,20 +94,18 @@ class Supervisor:
         self._rotated_at = 0.0
         self._working = Working()
         self._question: Question | None = None
-        # The reason why there is no libp2p network; empty if there is one.
-        self._network_words = ""
-        # The network worker of a site that knows no other one yet.
-        self._network_later: Recipe | None = None
+        # None until the first role is ready.
+        self._failed_starts: int | None = None
 
     def run(self) -> int:
         """Run the site until a signal stops it; return the exit code."""
         try:
             self._open()
-            self._start()
-            self._watch()
+            while role := self._next_role():
+                self._serve(role)
         except StartFault as fault:
             self.report.say(fault=fault.detail, hint=fault.hint)
-            print(f"{fault.detail}: {fault.hint}" if fault.hint else fault.detail, file=sys.stderr)  # noqa: T201
+            _log(f"{fault.detail}: {fault.hint}" if fault.hint else fault.detail)
             return 1
         finally:
             self._stop()
@@ -110,20 +133,8 @@ class Supervisor:
                 f"free at least {NUMBERS.home_min_free_bytes >> 20} MiB or choose another DMS_HOME",
             )
         table.end_leftovers(self.home)
-        for file in (
-            *self.home.path("run").glob("*.alive"),
-            self.home.network_later,
-            self.home.network_needed,
-        ):
-            file.unlink(missing_ok=True)
         self.home.absent_until.unlink(missing_ok=True)
-        self._listen()
         self._catch_signals()
-
-    def _listen(self) -> None:
-        remembered = int(table.read_json(self.home.path("run", "last.json")).get("port", 0))
-        self._listener = listening(self.bind, self.asked_port, remembered)
-        self.port = self._listener.getsockname()[1]
 
     def _catch_signals(self) -> None:
         for end in (self._wake_reader, self._wake_writer):
@@ -136,79 +147,136 @@ class Supervisor:
     def _ask_to_stop(self, *_: Any) -> None:
         self.stopping = True
 
-    def _start(self) -> None:
+    def _next_role(self) -> Role | None:
+        """Return the role of this machine as soon as it has one; None if the supervisor stops."""
+        if self.stopping:
+            return None
+        self._election = election = self._election or self._election_begin()
+        if election is None:
+            if self.asked.joins:
+                return WorkerRole(self.home, LOOPBACK, 0, name=self.asked.name)
+            return SiteRole(self.home, self.asked.bind, self._listen(self.asked.bind, self.asked.port))
+        standing, own = self._standing_await(election), election.membership
+        if isinstance(standing, Leading):
+            return SiteRole(self.home, own.bind, self._listen(own.bind, own.port), standing)
+        self._listen_end()
+        if standing is None:
+            return None
+        return WorkerRole(self.home, LOOPBACK, own.port, standing, name=self.asked.name)
+
+    def _election_begin(self) -> Election | None:
+        own = membership.read(self.home)
+        if own is None:
+            return None
+        os.environ.update(shared.of_host(self.home))
+        if own.is_host and self.asked.bind != LOOPBACK:
+            own = replace(own, bind=self.asked.bind)
+        environment = recipes.site_environment(self.home, LOOPBACK, 0) | shared.missing(self.home)
+        try:
+            return Election(self.home, own, environment)
+        except ValueError as fault:
+            raise StartFault(str(fault)) from None
+
+    def _standing_await(self, election: Election) -> Leading | Following | None:
+        said = ""
+        while not self.stopping:
+            self._look_after()
+            if standing := election.standing():
+                _log(f"{time.strftime('%F %T')} this machine is {standing}")
+                return standing
+            if election.trouble not in ("", said):
+                self.report.say(progress=(said := election.trouble))
+            if self._fence is None and (election.trouble or self._failed_starts is not None):
+                self._fence = Child(recipes.fence_recipe(self.home))
+            self._wait(TICK_S, election.fileno())
+        return None
+
+    def _listen(self, bind: str, port: int) -> int:
+        """Open the listening socket, unless it is open; return its port."""
+        if self._listener is None:
+            remembered = int(table.read_json(self.home.path("run", "last.json")).get("port", 0))
+            self._listener = listening(bind, port, remembered)
+        return int(self._listener.getsockname()[1])
+
+    def _listen_end(self) -> None:
+        """Refuse visitors, so that they try the address of the next host."""
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+
+    def _serve(self, role: Role) -> None:
+        """Run the processes of a role until it ends, or the supervisor stops."""
+        self._role = role
+        try:
+            self._start(role)
+            self._watch(role)
+        except RoleEnded:
+            self._leave(role, resigns=self._election is not None and self._election.hands_over)
+        except StartFault as fault:
+            if self._election is None or self._failed_starts in (None, FAILED_STARTS_MAX - 1):
+                raise
+            self._failed_starts = (self._failed_starts or 0) + 1
+            _log(f"{fault.detail}; trying again")
+            self._leave(role, resigns=True)
+
+    def _leave(self, role: Role, *, resigns: bool) -> None:
+        """End the processes of a role. Workers are killed, because a goodbye would end the fencing of their work."""
+        if self._preparing is not None:
+            self._preparing.stop()
+        if resigns or role.standing is None:
+            self._end(
+                [child for child in self.children if recipes.kind_of(child.recipe.name) == "web"], ANSWER_S
+            )
+        self._kill(self.children)
+        if role.standing is not None:
+            self._listen_end()
+        if self._election is not None and resigns:
+            self._end([self._election.elector], ANSWER_S)
+            self._election.forget()
+        self.children, self.ready, self._role, self._preparing = [], False, None, None
+        self._describe(role)
+
+    def _start(self, role: Role) -> None:
+        for file in (
+            *self.home.path("run").glob("*.alive"),
+            self.home.network_later,
+            self.home.network_needed,
+        ):
+            file.unlink(missing_ok=True)
         # Metrics start at zero with each start. The folder must exist before the first process writes to it.
         shutil.rmtree(recipes.metrics_folder(self.home), ignore_errors=True)
         recipes.metrics_folder(self.home).mkdir(mode=0o700)
-        environment = self._environment()
-        self._preparing = Preparing(self.home, environment, lambda text: self.report.say(progress=text))
-        broker = self._broker(environment)
-        if broker:
+        environment = role.environment()
+        preparing = Preparing(self.home, environment, lambda text: self.report.say(progress=text))
+        self._preparing = preparing
+        if broker := role.broker(environment):
             self.children.append(Child(broker))
         self._launch_waiting()
         while not self.stopping:
-            prepared = self._preparing.poll()
-            if prepared and self._broker_ready():
+            done = preparing.poll()
+            if done and self._broker_ready():
                 break
-            self._wait(TICK_STARTING_S, self._preparing.reader if not prepared else None)
+            self._wait(TICK_STARTING_S, preparing.reader if not done else None)
             self._look_after()
-        if self.stopping or self._preparing.result is None:
+        if self.stopping or (prepared := preparing.result) is None:
             return
-        result = self._preparing.result
-        self.keys = result["keys"]
-        self.identity = {name: result[name] for name in ("did", "peer_id", "node_id")}
-        if result["admin_password"]:
-            self.report.say(admin={"name": "admin", "password": result["admin_password"]})
-        self.children += [Child(recipe) for recipe in self._recipes(environment, result)]
-        self._launch_waiting(self._preparing.forkable)
-        self._preparing.finish()
+        self.keys = prepared["keys"]
+        self.identity = {
+            "did": prepared["did"],
+            "peer_id": prepared["peer_id"],
+            "node_id": prepared["node_id"],
+        }
+        self.identity |= {"name": prepared["name"]} if "name" in prepared else {}
+        if prepared["admin_password"]:
+            self.report.say(admin={"name": "admin", "password": prepared["admin_password"]})
+        self.children += map(Child, role.recipes(environment, prepared, self._listener, self.report))
+        self._look_after()  # the lease may have ended meanwhile
+        self._launch_waiting(preparing.forkable)
+        preparing.finish()
         self._preparing = None
         *names, last = [child.recipe.name for child in self.children if child.recipe is not broker]
         self.report.say(progress=f"starting {' and '.join(filter(None, [', '.join(names), last]))}")
-        self._describe()
-
-    def _environment(self) -> dict[str, str]:
-        return recipes.site_environment(self.home, self.bind, self.port)
-
-    def _broker(self, environment: dict[str, str]) -> Recipe | None:
-        return recipes.broker_recipe(self.home, environment)
-
-    def _recipes(self, environment: dict[str, str], result: dict[str, Any]) -> list[Recipe]:
-        """Return the processes that start after the preparation."""
-        node_id = self.identity["node_id"]
-        webs = [
-            recipes.web_recipe(self.home, environment, self._listener, node_id, name)
-            for name in recipes.names("web", NUMBERS.web_processes)
-        ]
-        worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
-        network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}") if self._network() else None
-        if network and (result["knows_sites"] or hosting.at_once(self.bind)):
-            self.home.network_needed.touch()
-        elif network:
-            self._network_later, network = network, None
-            self.home.network_later.touch()
-        option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
-        workers = [
-            worker(name, "--beat", option) for name in recipes.names("worker", NUMBERS.worker_processes)
-        ]
-        return [*webs, *workers, *([network] if network else [])]
-
-    def _network(self) -> bool:
-        """Say whether this site runs a network worker; report the reason if its packages are missing."""
-        if not hosting.wanted():
-            self._network_words = f"off (DMS_P2P): {hosting.WITHOUT}"
-            return False
-        why = optional.missing(ROOT)
-        self._network_words = f"{why}: {hosting.WITHOUT}" if why else ""
-        if why:
-            self.report.say(progress=f"no libp2p network: {self._network_words}")
-        return not why
-
-    def _network_if_needed(self) -> None:
-        if self._network_later and self.home.network_needed.exists():
-            self.children.append(Child(self._network_later))
-            self._network_later = None
-            self._launch_waiting()
+        self._describe(role)
 
     def _launch_waiting(self, forkable: Forkable | None = None) -> None:
         for child in self.children:
@@ -223,20 +291,26 @@ class Supervisor:
             self._save()
         return child is None or child.state == "running"
 
-    def _watch(self) -> None:
-        question = self._question = Question(reachable(self.bind), self.port, tls=tls_self())
-        while not self.stopping:
-            self._look_after()
-            self._network_if_needed()
-            self._broker_ready()
-            starting = self._follow_starts(question)
-            if not self.ready and not starting:
-                self.ready = True
-                self._describe()
-                self.report.say(ready=self._where())
-                self.report.close()
-            self._wait(TICK_STARTING_S if starting else TICK_S)
-        question.close()
+    def _watch(self, role: Role) -> None:
+        question = self._question = Question(reachable(role.bind), role.port, tls=tls_self())
+        with contextlib.closing(question):
+            while not self.stopping:
+                self._look_after()
+                self._broker_ready()
+                starting = self._follow_starts(question)
+                if not self.ready and not starting:
+                    self._become_ready(role)
+                news = self._election.fileno() if self._election else None
+                self._wait(TICK_STARTING_S if starting else TICK_S, news)
+
+    def _become_ready(self, role: Role) -> None:
+        self.ready, self._failed_starts = True, 0
+        self._kill([self._fence] if self._fence else [])
+        self._fence = None
+        self._describe(role)
+        self._save()
+        self.report.say(ready=role.url())
+        self.report.close()
 
     def _follow_starts(self, question: Question) -> bool:
         """Mark started processes as running; return True while a needed one is still starting."""
@@ -259,10 +333,18 @@ class Supervisor:
         return text.strip() == str(child.pid)
 
     def _look_after(self) -> None:
+        """Start again what has ended. Raises RoleEnded before it starts anything for a role that is over."""
+        if self._role is not None and not self.stopping:
+            self._role_check(self._role)
         now = time.monotonic()
         if not self.ready and self._working.look(self._on_their_way(), now):
             self.report.say(working=True)
         changed = False
+        for helper in self._helpers():
+            helper.poll(now)
+            if helper.state in ("waiting", "stopped") or helper.due(now):
+                helper.start(now, {})
+                helper.state, changed = "running", True
         for child in self.children:
             if child.poll(now):
                 changed = True
@@ -279,6 +361,21 @@ class Supervisor:
             self._rotated_at = now
             for log in self.home.path("log").glob("*.log"):
                 rotate(log, NUMBERS.process_log_max_bytes)
+
+    def _role_check(self, role: Role) -> None:
+        if self._election is not None:
+            over = self._election.standing() != role.standing
+        else:
+            over = self.ready and membership.file_of(self.home).exists()  # the site gets a second host
+        if over:
+            raise RoleEnded
+        if self._preparing is None and (recipe := role.needed_now()):
+            self.children.append(Child(recipe))
+            self._launch_waiting()
+
+    def _helpers(self) -> list[Child]:
+        """Return the processes that belong to no role."""
+        return [child for child in (self._election and self._election.elector, self._fence) if child]
 
     def _on_their_way(self) -> list[int]:
         """Return the pids of the processes for which the start waits."""
@@ -303,26 +400,28 @@ class Supervisor:
         except BlockingIOError:
             pass
 
-    def _where(self) -> str | None:
-        return site_url(self.bind, self.port, "https" if tls_self() else "http")
-
-    def _describe(self) -> None:
+    def _describe(self, role: Role) -> None:
         site = {
-            "url": self._where(),
-            "port": self.port,
-            "bind": self.bind,
+            "url": role.url(),
+            "port": role.port,
+            "bind": role.bind,
             "pid": os.getpid(),
-            "network": self._network_words,
+            "network": role.network_words,
             "version": version(),
+            "ready": self.ready,
+            "leads": None if role.standing is None else self._role is role and role.listens,
         }
-        table.write_json(self.home.path("run", "site.json"), {**site, "ready": self.ready, **self.identity})
-        table.write_json(
-            self.home.path("run", "last.json"), {"port": self.port, "bind": self.bind, **self.identity}
-        )
+        table.write_json(self.home.path("run", "site.json"), {**site, **self.identity})
+        if self.identity:
+            last = {"port": role.port, "bind": role.bind, **self.identity}
+            table.write_json(self.home.path("run", "last.json"), last)
 
     def _save(self) -> None:
         own = {"name": "supervisor", "pid": os.getpid(), "state": "running", "restarts": 0, "last_exit": None}
-        processes = [{**own, "start_ticks": None}, *(child.document() for child in self.children)]
+        processes = [
+            {**own, "start_ticks": None},
+            *(child.document() for child in self.children + self._helpers()),
+        ]
         # On a full disk the file stays as it was, and the processes continue.
         with contextlib.suppress(OSError):
             table.write_json(self.home.path("run", "processes.json"), {"processes": processes})
@@ -335,6 +434,8 @@ class Supervisor:
         broker = self._child("redis")
         self._end([child for child in self.children if child is not broker], NUMBERS.stop_grace_s)
         self._end([broker] if broker else [], 1.0)
+        self._listen_end()
+        self._end(self._helpers(), ANSWER_S)
         self.home.path("run", "site.json").unlink(missing_ok=True)
         self.home.network_later.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
@@ -355,27 +456,33 @@ class Supervisor:
             if not left:
                 return
             self._wait(0.1)
+        self._kill(children)
+
+    def _kill(self, children: list[Child]) -> None:
         for child in children:
-            process = child.process
             child.kill()
-            if process is not None:
-                process.wait()
+        for child in children:
+            if child.process is not None:
+                child.process.wait()
             child.gone()
 
 
-def main() -> int:
-    """Read the arguments and run."""
+def _log(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)  # noqa: T201
+
+
+def main(*, joins: bool = False) -> int:
+    """Read the arguments and run. With `joins`, this machine is a worker node."""
     parser = argparse.ArgumentParser(prog="dmsweb.launch.supervisor")
     parser.add_argument("--port", type=int, default=8765)
-    parser.add_argument("--bind", default="127.0.0.1")
+    parser.add_argument("--bind", default=LOOPBACK)
+    parser.add_argument("--node", default="")
     parser.add_argument("--report-fd", type=int)
     parser.add_argument("--follow-parent", action="store_true")
     arguments = parser.parse_args()
     own_parent_death_signal(lambda: arguments.follow_parent)
-    supervisor = Supervisor(
-        Home.from_environment(), arguments.bind, arguments.port, Report(arguments.report_fd)
-    )
-    return supervisor.run()
+    asked = Asked(arguments.bind, arguments.port, joins, arguments.node)
+    return Supervisor(Home.from_environment(), asked, Report(arguments.report_fd)).run()
 
 
 if __name__ == "__main__":

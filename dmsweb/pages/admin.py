@@ -18,6 +18,7 @@ from deployments.selectors import visible_to
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
 from node.actors.invocation import may
 from node.admin import invoke_told
+from node.hosts.selectors import leader_node
 from node.machine.rules.hardware import HardwareFacts
 from node.pages.panel import in_panel
 from node.selectors import nodes_visible_to
@@ -66,14 +67,14 @@ def _node_rows(identity: Identity) -> list[dict[str, object]]:
     """Return the site's nodes, each with its state, its hardware, and whether it is the host node."""
     now = timezone.now()
     nodes = list(nodes_visible_to(identity).select_related("onboarding", "identity").order_by("name"))
-    host = min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+    host = leader_node() if nodes else None
     return [
         {
             "node": node,
             "state": node_state(node, now),
             "since": away_since(node, now),
             "facts": HardwareFacts.parse(node.hardware),
-            "host": node is host,
+            "host": node == host,
         }
         for node in nodes
     ]

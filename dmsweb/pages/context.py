@@ -13,6 +13,8 @@ from django.utils.functional import SimpleLazyObject
 from capabilities.caller import identity_of
 from capabilities.rules.numbers import NUMBERS
 from dmsweb.pages.navigation import navigation
+from node.hosts.rules.lease import own_term
+from node.hosts.selectors import leader_node
 from node.models import Node
 from node.notice.selectors import unread_of
 from node.pages.rules.formats import span
@@ -45,16 +47,22 @@ def site(request: HttpRequest) -> dict[str, Any]:
 
 def bar(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar, and the number on the bell."""
-    node = host_of(request)
-    state = node_state(node)
+    machine = machine_of(request)
+    state = node_state(machine)
     unread = unread_of(identity_of(request)).count()
     return {
-        "bar_node": node,
+        "bar_node": host_of(request),
+        "bar_machine": machine,
         "bar_state": state,
         "no_worker": state in WITHOUT_WORKER,
         "site_late": span(late) if (late := late_s()) >= NUMBERS.late_shown_s else "",
         "unread_notices": unread,
     }
+
+
+def machine_of(request: HttpRequest) -> Node | None:
+    """Return the node of the machine that answers: the leader, or else the host node."""
+    return leader_node() if own_term() else host_of(request)
 
 
 def host_of(request: HttpRequest) -> Node | None:

@@ -23,7 +23,7 @@ from deployments.remote.lending.behaviors import STATUS as LENDING
 from deployments.rules import states
 from deployments.selectors import latest_events, listed_for
 from deployments.views import INFO, LIST, NEW
-from dmsweb.pages.context import bar, host_of
+from dmsweb.pages.context import bar, machine_of
 from node.actors import invocation
 from node.machine.selectors import node_meters
 from node.selectors import node_events_visible_to
@@ -38,7 +38,7 @@ ONBOARD = "/dms/node/onboarding/onboard"
 def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: what is free, the person's deployments, the site's machine and the latest events."""
     identity = identity_of(request)
-    node = host_of(request)
+    node = machine_of(request)
     may_list = invocation.may(identity, LIST)
     mine = listed_for(identity) if may_list else Deployment.objects.none()
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
@@ -85,7 +85,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @login_required
 def home_free(request: HttpRequest) -> HttpResponse:
     """Return the sums of the pool. Home fetches them apart, because other sites may be slow to answer."""
-    context = {"totals": pool_shown(request, PoolRequest()).totals, "node": host_of(request), "live": True}
+    context = {"totals": pool_shown(request, PoolRequest()).totals, "node": machine_of(request), "live": True}
     return render(request, "node/pool_totals.html", context)
 
 

@@ -17,6 +17,10 @@ class SetupConfig(AppConfig):
 
     def ready(self) -> None:
         """Complete the superusers that Django creates, and tell the other rooms where the site listens."""
+        from dmsweb.setup import hosts
+
+        OUTSIDE.hosts_begin, OUTSIDE.host_kit = hosts.begin, hosts.kit
+        OUTSIDE.leader_follow = hosts.leader_follow
         OUTSIDE.site_urls = lambda: site_urls(settings.DMS_HOME)
         post_save.connect(user_saved, sender=settings.AUTH_USER_MODEL)
 

@@ -13,6 +13,7 @@ from dmsweb.database import schema
 from dmsweb.launch.keeper import broker_ensure
 from dmsweb.launch.processes import members, table
 from dmsweb.launch.report import StartFault
+from dmsweb.setup import hosts
 from dmsweb.setup.completeness import refuse_incomplete
 from node.models import Node
 
@@ -21,6 +22,7 @@ def site_enter(name: str) -> Path | None:
     """Let `./dms` know this process, and find or start Redis; return the process' record. Raises Refusal."""
     if members.supervised():
         return None
+    hosts.unelected_refuse()
     # Files for workloads get their mode explicitly.
     os.umask(0o077)
     home = settings.DMS_HOME

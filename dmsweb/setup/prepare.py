@@ -49,11 +49,14 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     from dmsweb.accounts.roles import roles_ensure
     from dmsweb.database.record import note
     from dmsweb.database.schema import migrate_if_needed, release
+    from dmsweb.launch.hosts import membership
+    from dmsweb.setup import hosts
     from dmsweb.setup.certificate import certificate_ensure
     from dmsweb.setup.entering import identity_note
     from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
     from dmsweb.setup.upgrade import beside_supervisor, upgrading
     from dmsweb.setup.upgraded import upgrade_note
+    from node.hosts.rules.lease import own_term
     from node.models import Node
 
     home = settings.DMS_HOME
@@ -68,12 +71,12 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         key, first_start = key_ensure(progress)
         node = node_ensure(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
         # The other machines follow this release, so it must be that of the site that runs.
-        if not beside_supervisor():
+        if own_term() or not (beside_supervisor() or membership.read(home)):
             Node.objects.filter(pk=node.pk).update(release=release())
         password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         roles_ensure()
         local_token_ensure()
-        identity_note(node)
+        identity_note(hosts.own_node())
         upgrade_note(home, timezone.now())
     return Prepared(
         keys={"dms": key.marshal().hex()},

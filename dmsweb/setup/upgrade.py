@@ -11,11 +11,14 @@ from pathlib import Path
 
 from django.conf import settings
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.databases import snapshot
 from dmsweb.database import schema
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import refuse_other_home
+from node.hosts.rules.lease import own_term
 
 COPY = "before-change"
 # The new copy has this name until it is whole. Backups leave such folders out.
@@ -35,10 +38,15 @@ def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
             schema.refuse_newer()
         refuse_other_home()
         if not current and schema.pending():
+            if membership.read(home) and not own_term():
+                hint = f"stop the other hosts, and start this one with {DMS} up"
+                raise Refusal(
+                    "not_elected", "only the leader may change the site's tables", status=409, hint=hint
+                )
             if _other_release_runs():
                 raise schema.other_release_runs()
-            # `./dms upgrade` has made the service's copy, and goes back to it by itself.
-            if schema.applied()["default"] > 0 and not home.of_service:
+            # `./dms upgrade` has made the copy of a service with one host, and goes back to it by itself.
+            if schema.applied()["default"] > 0 and (own_term() or not home.of_service):
                 _copy(home.path(COPY), progress)
         yield
         home.path(COPY, UNFINISHED).unlink(missing_ok=True)

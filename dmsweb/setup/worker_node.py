@@ -23,9 +23,13 @@ from capabilities.rules.version import same
 from dmsweb.database.record import note
 from dmsweb.database.schema import applied, release, unreachable
 from dmsweb.env import env_text
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.preparing import Prepared
 from dmsweb.launch.shared import Shared
-from dmsweb.setup.steps import broker_check, key_ensure, node_row
+from dmsweb.setup import hosts
+from dmsweb.setup.steps import broker_check, key_ensure, local_token_ensure, node_row
 from node.actors.registry import Call
+from node.hosts.services import host_remove, leader_refuse
 from node.machine.services import onboarding
 from node.machine.services.hardware import node_event
 from node.models import Node
@@ -36,8 +40,8 @@ from workers.runner.reconciliation import unwanted_remove
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
-def join_site(name: str, progress: Callable[[str], None]) -> dict[str, Any]:
-    """Return the keys, ids and release that the supervisor needs. Raises Refusal if this machine cannot join."""
+def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
+    """Return the keys and ids that the supervisor needs. Raises Refusal if this machine cannot join."""
     if name and not NAME.fullmatch(name):
         raise Refusal(
             "bad_name",
@@ -49,9 +53,10 @@ def join_site(name: str, progress: Callable[[str], None]) -> dict[str, Any]:
     broker_check(settings.REDIS_URL, progress)
     host = _host()
     _release_check(host)
-    key, first = key_ensure(progress)
+    key_ensure(progress)
+    key = custody.own_key()
     did = did_of(key.public)
-    if did == host.identity.did:
+    if did == host.identity.did and not membership.is_host(settings.DMS_HOME):
         raise Refusal(
             "own_site",
             f"the home {settings.DMS_HOME.root} belongs to the host node of the site, {host.name}",
@@ -60,30 +65,32 @@ def join_site(name: str, progress: Callable[[str], None]) -> dict[str, Any]:
         )
     node = _node(key, name, did)
     note(settings.DMS_HOME, settings.DATABASES["default"])
-    return {
-        "keys": {"dms": key.marshal().hex()},
-        "did": did,
-        "peer_id": node.peer_id,
-        "node_id": str(node.pk),
-        "name": node.name,
-        "host_did": host.identity.did,
-        "release": release(),
-        "first_start": first,
-        "admin_password": None,
-    }
+    if hosts.register(node):
+        local_token_ensure()
+    return Prepared(
+        keys=custody.handed_on(),
+        did=did,
+        peer_id=node.peer_id,
+        node_id=str(node.pk),
+        name=node.name,
+        host_did=host.identity.did,
+        admin_password=None,
+    )
 
 
 def leave_site() -> str:
     """Offboard this node and mark it as left; return its name. Raises Refusal while work runs here."""
     try:
-        node = Node.objects.select_related("identity").get(identity__did=did_of(custody.node_key().public))
+        node = Node.objects.select_related("identity").get(identity__did=did_of(custody.own_key().public))
     except Node.DoesNotExist:
         raise Refusal("not_found", "the site has no node with this machine's key", status=404) from None
+    leader_refuse(node)
     now = timezone.now()
     call = Call(invoker=node.identity, node=node, now=now, source="cli")
     if onboarding.status(node):
         onboarding.offboard(call)
     unwanted_remove(node)  # the worker is stopped next, maybe before it has removed the kept containers
+    host_remove(node)
     presence.leave(node, now)
     node_event(node, "presence", "has left the site")
     return node.name

@@ -52,7 +52,7 @@ from node.logger.rules.spans import carried
 from node.models import Node
 from node.peers.exclusions import refuse_blocked, refuse_ended
 from node.peers.selectors.names import identity_name
-from node.selectors import local_node
+from node.selectors import site_node
 from node.status.counters import INVOCATIONS
 
 IDENTITIES_KEPT = 4096
@@ -262,13 +262,13 @@ class Actor:
             self._identities.put(did, identity)
         return identity
 
-    def _local_node(self) -> Node:
+    def _site_node(self) -> Node:
         # The measured facts in the row are seconds old anyway, and reading it for each message is half of a message's
         # cost.
         now = time.monotonic()
         kept = self._node
         if kept is None or now - kept[0] > NUMBERS.node_row_kept_s:
-            kept = self._node = (now, local_node())
+            kept = self._node = (now, site_node())
         return kept[1]
 
     def _speaks_for(self, envelope: Envelope, decision: Decision, claimed: str) -> Decision:
@@ -308,7 +308,7 @@ class Actor:
                 nonces.accept(envelope, now_ns)
             call = Call(
                 invoker=admitted.invoker,
-                node=self._local_node(),
+                node=self._site_node(),
                 now=timezone.now(),
                 source="peer",
                 remote_addr=caller.address,

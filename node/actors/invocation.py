@@ -22,7 +22,7 @@ from node.actors.rules.envelope import Envelope
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node
-from node.selectors import local_node
+from node.selectors import site_node
 
 
 def may(identity: Identity, path: str) -> bool:
@@ -61,7 +61,7 @@ def invoke(
         raise refusal
     call = Call(
         invoker=identity,
-        node=node or local_node(),
+        node=node or site_node(),
         now=timezone.now(),
         source=source,
         remote_addr=remote_addr,

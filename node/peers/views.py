@@ -34,10 +34,10 @@ from node.peers.services.peers import own_addresses
 from node.selectors import (
     SEES_PEERS,
     invitations_visible_to,
-    local_node,
     outgoing_visible_to,
     peer_events_visible_to,
     peers_visible_to,
+    site_node,
 )
 from node.site.rules import only_here
 
@@ -64,7 +64,7 @@ def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
         "states": ALL_STATES,
         "live_url": f"{reverse('peers')}{asked}",
         "note": request.GET.get("note", "")[:100],
-        "node": local_node(),
+        "node": site_node(),
         "choices": CHOICES,
         "guests": new_guests(),
         "sees": invocation.may(identity, SEES_PEERS),
@@ -191,7 +191,7 @@ def peer_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "peer": peer,
         "row": rows_of(identity, [peer], seen)[0],
         "network": seen.network,
-        "node": local_node(),
+        "node": site_node(),
         "page": Paginator(events, EVENTS).get_page(request.GET.get("page")),
         "kind": kind,
         "kinds": PeerEvent.Kind.choices,
@@ -263,7 +263,7 @@ def message_list(request: HttpRequest) -> HttpResponse:
     context = {
         "listing": messages_listing(identity, request.GET.dict()),
         "states": Outgoing.State.values,
-        "node": local_node(),
+        "node": site_node(),
         "sees": invocation.may(identity, SEES_PEERS),
         "may_again": invocation.may(identity, AGAIN),
         "may_discard": invocation.may(identity, DISCARD),
@@ -298,7 +298,7 @@ def topology_page(request: HttpRequest) -> HttpResponse:
     identity = identity_of(request)
     drawn = topology.document(identity)
     context = {
-        "node": local_node(),
+        "node": site_node(),
         "sees": invocation.may(identity, SEES_PEERS),
         "count": len(drawn["sites"]),
         "measured": sum(one["rtt_ms"] is not None for one in drawn["sites"]),

@@ -20,10 +20,10 @@ from node.machine.rules.hardware import GpuUse
 from node.machine.rules.ledger import STORED
 from node.machine.services.ledger import ledger
 from node.models import Node
-from node.selectors import latest_sample, local_node
+from node.selectors import latest_sample, site_node
 from node.workers.selectors import late_s
 
-# Other packages add their metrics of the local node here.
+# Other packages add their metrics of the site and its first node here.
 SOURCES: list[Callable[[Node], Iterable[Metric]]] = []
 
 
@@ -32,7 +32,7 @@ class Rows(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the gauges of the local node."""
-        node = local_node()
+        node = site_node()
         yield InfoMetricFamily("dms_node", "This node.", {"did": node.identity.did, "name": node.name})
         yield GaugeMetricFamily("dms_late_seconds", "For how long periodic work has been waiting.", late_s())
         for source in (machine_metrics, *SOURCES):

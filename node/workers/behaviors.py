@@ -26,6 +26,7 @@ class WorkerInviteRequest(Message):
         pattern=r"^([A-Za-z0-9][A-Za-z0-9._-]*)?$",
         description="Name of the new node; empty: the name of the machine.",
     )
+    host: bool = Field(False, alias="Host", description="The machine gets the site's keys, and may lead it.")
     hours: float = Field(
         NUMBERS.worker_invitation_lifetime_s / HOUR_S,
         alias="Hours",
@@ -75,7 +76,8 @@ class WorkerRedeemResponse(Message):
 )
 def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResponse:
     """Create the command with which another machine joins this site as a worker node."""
-    row, link, warnings = worker_invite(call, name=request.node, lifetime=timedelta(hours=request.hours))
+    lifetime = timedelta(hours=request.hours)
+    row, link, warnings = worker_invite(call, name=request.node, lifetime=lifetime, host=request.host)
     name = f" --node {request.node}" if request.node else ""
     # Where the site is a service, its further machines become services, too.
     verb = "sudo dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"

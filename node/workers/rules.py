@@ -18,14 +18,20 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from capabilities.rules.refusal import Refusal
+from node.hosts.rules.lease import own_term
 
 # `./dms worker` sets it for its processes: the DID of the host node, whose key is not on this machine.
 HOST_VARIABLE = "DMS_HOST_DID"
 
 
 def on_worker_node() -> bool:
-    """Say whether this process belongs to a worker node: it has that node's key, not the host node's."""
+    """Say whether this process belongs to a worker node, or to a host that does not lead."""
     return bool(os.environ.get(HOST_VARIABLE))
+
+
+def is_fenced() -> bool:
+    """Say whether the site may go on without this process' node, and run its work elsewhere."""
+    return on_worker_node() or bool(own_term())
 
 
 def is_here(node_id: object) -> bool:

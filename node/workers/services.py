@@ -38,6 +38,8 @@ from node.workers import rules
 from node.workers.selectors import PATIENCE, awake_at, only_slow
 
 REDEEM = MACHINE
+# The first word in the note of an invitation for a host. Only `worker_invite` writes the notes of these rows.
+HOST = "host"
 KEPT = timedelta(seconds=NUMBERS.expired_kept_s)
 
 
@@ -52,8 +54,13 @@ def shared() -> dict[str, Any]:
     return source()
 
 
-def worker_invite(call: Call, *, name: str, lifetime: timedelta) -> tuple[Invitation, Link, list[str]]:
-    """Create an invitation for one machine. Return it, its link, which is stored nowhere, and warnings."""
+def worker_invite(
+    call: Call, *, name: str, lifetime: timedelta, host: bool = False
+) -> tuple[Invitation, Link, list[str]]:
+    """Create an invitation for one machine. Return it, its link, which is stored nowhere, and warnings.
+
+    The machine of a `host` invitation gets the site's keys, too.
+    """
     if not call.is_root:
         # Otherwise the capability `/dms/node`, which other sites and roles may have, would be worth as much as `/`.
         raise Refusal(
@@ -82,6 +89,8 @@ def worker_invite(call: Call, *, name: str, lifetime: timedelta) -> tuple[Invita
             hint="choose another name",
         )
     addresses = invited_to()
+    if host:
+        OUTSIDE.hosts_begin()
     secret = PrivateKey.generate()
     expires = call.now + lifetime
     ends_ns = int(expires.timestamp() * NS)
@@ -99,7 +108,7 @@ def worker_invite(call: Call, *, name: str, lifetime: timedelta) -> tuple[Invita
     with transaction.atomic():
         row = Invitation.objects.create(
             did=link.holder,
-            note=f"machine {name}".strip(),
+            note=f"{HOST if host else 'machine'} {name}".strip(),
             offers=[REDEEM],
             created_by=call.invoker,
             expires_at=expires,
@@ -107,7 +116,12 @@ def worker_invite(call: Call, *, name: str, lifetime: timedelta) -> tuple[Invita
         )
         # The token outlives the link, so that the row can tell a late machine that the invitation has expired.
         services.grant(site_identity(), link.holder, [REDEEM], lifetime + KEPT, action="invoke")
-        node_event(call.node, "invitation", f"invited a worker node {name}".strip(), actor=call.invoker.did)
+        node_event(
+            call.node,
+            "invitation",
+            f"invited a {HOST if host else 'worker node'} {name}".strip(),
+            actor=call.invoker.did,
+        )
     return row, link, list(found["warnings"])
 
 
@@ -130,6 +144,7 @@ def worker_redeem(call: Call, key: str) -> dict[str, str]:
             "redis_url": found["redis_url"],
             "host_did": site_identity().did,
             "release": host_node().release,
+            **({"host": OUTSIDE.host_kit()} if row.note.partition(" ")[0] == HOST else {}),
         },
         key,
         row.did,

@@ -6,13 +6,16 @@ import errno
 import os
 import socket
 from ipaddress import ip_address
+from pathlib import Path
 from urllib.parse import urlsplit
 
+import psutil
 from django.conf import settings
 
 # An address from a range for documentation. Only the route to it is looked up, and nothing is sent.
 OUTSIDE = "192.0.2.1"
 DISCARD = 9
+SHARED_FILE_SYSTEMS = ("nfs", "cifs", "smb", "ceph", "fuse.", "lustre", "beegfs", "gpfs", "gfs2", "ocfs2")
 
 
 def own_address() -> str:
@@ -23,18 +26,34 @@ def own_address() -> str:
     said = os.environ.get("DMS_ADVERTISE", "").partition(",")[0].strip()
     if said and said != "none":
         return urlsplit(said if "//" in said else f"//{said}").hostname or ""
-    for place in (str(settings.DATABASES["default"].get("HOST") or ""), OUTSIDE):
-        if found := _towards(place):
+    for place in (*str(settings.DATABASES["default"].get("HOST") or "").split(","), OUTSIDE):
+        if found := address_towards(place):
             return found
     return ""
 
 
 def routed_address() -> str:
     """Return this machine's address on the route to the Internet; empty without such a route."""
-    return _towards(OUTSIDE)
+    return address_towards(OUTSIDE)
 
 
-def _towards(place: str) -> str:
+def address_of(host: str) -> str:
+    """Return the first IP address of a host's name, or the name if it has none."""
+    try:
+        return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
+    except (OSError, UnicodeError):
+        return host
+
+
+def is_shared_folder(path: str) -> bool:
+    """Say whether a folder is on a file system that several machines can mount."""
+    folder = Path(path).resolve()
+    above = [mount for mount in psutil.disk_partitions(all=True) if folder.is_relative_to(mount.mountpoint)]
+    deepest = max(reversed(above), key=lambda mount: len(mount.mountpoint), default=None)
+    return deepest is not None and deepest.fstype.startswith(SHARED_FILE_SYSTEMS)
+
+
+def address_towards(place: str) -> str:
     """Return this machine's address on the route to a host. Empty without a route, or when the host is this machine."""
     if not place or place.startswith("/"):
         return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
@@ -27,8 +28,12 @@ def site_ports() -> dict[int, str]:
         found[int(json.loads((run / "last.json").read_text())["port"])] = "the web server of this site"
     found |= {urlsplit(url).port or 0: "the web server of this site" for url in OUTSIDE.site_urls()}
     database, broker = settings.DATABASES["default"], urlsplit(settings.REDIS_URL)
+    servers = zip(*(str(database.get(name, "")).split(",") for name in ("HOST", "PORT")), strict=False)
+    # A host that does not lead keeps the port of its own Redis free.
+    own_host, _, own_port = os.environ.get("DMS_BROKER_LISTEN", "").rpartition(":")
     for host, port, what in (
-        (database.get("HOST"), database.get("PORT"), "the database of this site"),
+        *((*server, "the database of this site") for server in servers),
+        (own_host.strip("[]"), own_port, "the Redis of this site"),
         (broker.hostname, broker.port, "the Redis of this site"),
     ):
         if port and _here(str(host)):

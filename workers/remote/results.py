@@ -33,7 +33,7 @@ from deployments.storage.files.services import results_left, results_note
 from node.machine.rules.quantities import show_bytes
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
-from node.selectors import host_node
+from node.selectors import local_node
 from node.wake import NETWORK, send
 from node.workers.stopping import leave_if_stopping
 from workers.remote.logs import comes as log_comes
@@ -296,7 +296,7 @@ def due(now: datetime) -> list[str]:
         status__in=states.ALLOCATION_TERMINAL,
         attempt__gt=0,
         ended_at__gt=now - timedelta(seconds=NUMBERS.results_late_s),
-    ).exclude(node=host_node())
+    ).exclude(node=local_node())
     rows = (
         rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS)).order_by("ended_at")
     )

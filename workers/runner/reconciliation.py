@@ -16,7 +16,7 @@ from datetime import datetime
 from django.utils import timezone
 
 from deployments.engine.due import under_way
-from deployments.engine.freed_resources import resources_freed
+from deployments.engine.freed_resources import drain_complete, resources_freed
 from deployments.lifecycle.allocation.services.idle import idle_gpus
 from deployments.lifecycle.allocation.services.kept import containers_kept, kept_of
 from deployments.lifecycle.allocation.services.lifecycle import with_all
@@ -28,9 +28,10 @@ from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
 from deployments.tracing import following
+from node.hosts.rules.lease import own_term
 from node.logger.rules.context import bind
 from node.models import Node
-from node.selectors import onboarded
+from node.selectors import host_node, onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, Networking, Runtime, State
@@ -61,23 +62,35 @@ def take_up(node: Node, runner: Runner) -> None:
     with guarded("freeing the claims of ended workers on", node.name):
         if a_worker_has_ended():
             part_claims_drop()
-    with guarded("stopping overdue deployments on", node.name):
-        overdue_stop(node, timezone.now())
+    # The site's deployments belong to its first node, whichever host leads.
+    orchestrator = None if on_worker_node() else host_node() if own_term() else node
+    if orchestrator:
+        with guarded("stopping overdue deployments on", node.name):
+            overdue_stop(orchestrator, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):
         _end_overdue(node)
-    waiting = under_way(node, timezone.now())
-    runner.advance(waiting)
-    with guarded("using the free resources of", node.name):
-        if waiting:  # the steps above may have taken long
-            node.refresh_from_db(
-                fields=["draining_at", "drained_at", "drain_reason", "vacating", "vacate_by", "preferences"]
-            )
-        resources_freed(node)
+    if orchestrator:
+        _deployments_take_up(orchestrator, runner)
+    if orchestrator != node:
+        with guarded("completing the drain of", node.name):
+            drain_complete(node)
     with guarded("giving back to its owners", node.name):
         runner.advance(notices_give(node, timezone.now()))
     runner.retry()
     if runner.has_work():
         runner.wake()
+
+
+def _deployments_take_up(orchestrator: Node, runner: Runner) -> None:
+    """Advance the site's deployments and its queue."""
+    waiting = under_way(orchestrator, timezone.now())
+    runner.advance(waiting)
+    with guarded("using the free resources of", orchestrator.name):
+        if waiting:  # the steps above may have taken long
+            orchestrator.refresh_from_db(
+                fields=["draining_at", "drained_at", "drain_reason", "vacating", "vacate_by", "preferences"]
+            )
+        resources_freed(orchestrator)
 
 
 def _end_overdue(node: Node) -> None:

@@ -5,6 +5,9 @@ every execution that the site may redeploy. It repeats this until it reaches the
 was just starting may appear later. The killed executions have the cause `cut_off`, and the site starts them again, on
 this node or another one.
 
+A job of another site has a lease of its own, which may be shorter. Nobody renews or ends it while the database or the
+leader is away. So each of its allocations has a deadline here.
+
 The home stores the time of the last heartbeat, on a clock that runs since the machine's start. A worker that restarts
 while the site is unreachable therefore knows it, too. If all processes of the node are dead, nothing ends its
 executions: see docs/limits.md.
@@ -14,36 +17,41 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import threading
-import time
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
+from node.hosts.rules.lease import now_s
 from workers.executors.base import Cause, Executor, ExecutorError, Runtime, State
 from workers.executors.registry import executors
 
 logger = logging.getLogger(__name__)
 LOOK_S = 1.0
 BOOT = Path("/proc/sys/kernel/random/boot_id")
-WHY = "its node could not reach the site for {:.0f} s, and the site may run it on another node by then"
-
-
-def now_s() -> float:
-    """Return the seconds since this machine's start, including time in suspension."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+WHY = "its node could not reach the site before its lease was over, and it may run on another node by now"
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """The node's DID, the time of its last successful heartbeat, and the allocations that are never redeployed."""
+    """The time that the executions of the node `did` have without further news.
+
+    They may run until `until_s`, and those of the allocations in `staying` for ever. `deadlines_s` come before both.
+    """
 
     did: str
-    heard_s: float
-    staying: frozenset[str]
+    until_s: float = math.inf
+    staying: frozenset[str] = frozenset()
+    deadlines_s: Mapping[str, float] = field(default_factory=dict)
+
+    def ends_s(self, allocation_id: str) -> float:
+        """Return when the execution of an allocation must end."""
+        own_s = math.inf if allocation_id in self.staying else self.until_s
+        return min(own_s, self.deadlines_s.get(allocation_id, math.inf))
 
 
 class Fence:
@@ -52,11 +60,32 @@ class Fence:
     def __init__(self, file: Callable[[], Path], having: Callable[[str], Mapping[str, Executor]]) -> None:
         self._file, self._having = file, having
         self._lease: Lease | None = None
+        self._writing = threading.Lock()
 
     def heard(self, did: str, at_s: float, staying: Collection[str]) -> None:
         """Store that the site has received the heartbeat of `at_s`. It never redeploys the allocations in `staying`."""
-        self._lease = Lease(did, at_s, frozenset(staying))
-        document = {"boot": _boot(), "node": did, "heard_s": at_s, "staying": sorted(staying)}
+        with self._writing:
+            known = self._lease or Lease(did)
+            self._store(
+                replace(known, did=did, until_s=at_s + NUMBERS.job_lease_s, staying=frozenset(staying))
+            )
+
+    def limit(self, did: str, deadlines_s: Mapping[str, float]) -> None:
+        """Store by when these allocations of other sites' jobs must have ended."""
+        with self._writing:
+            known = self._lease or Lease(did)
+            if known.deadlines_s != deadlines_s:
+                self._store(replace(known, deadlines_s=deadlines_s))
+
+    def _store(self, lease: Lease) -> None:
+        self._lease = lease
+        document = {
+            "boot": _boot(),
+            "node": lease.did,
+            "until_s": lease.until_s,
+            "staying": sorted(lease.staying),
+            "deadlines_s": dict(lease.deadlines_s),
+        }
         path = self._file()
         temporary = path.with_suffix(".new")
         temporary.write_text(json.dumps(document))
@@ -74,38 +103,42 @@ class Fence:
         except (OSError, ValueError):
             return
         if document.get("boot") == _boot():
-            self._lease = Lease(document["node"], document["heard_s"], frozenset(document["staying"]))
+            # Release 0.3 stored the time of the heartbeat.
+            until_s = document.get("until_s") or document["heard_s"] + NUMBERS.job_lease_s
+            staying = frozenset(document["staying"])
+            self._lease = Lease(document["node"], until_s, staying, document.get("deadlines_s", {}))
 
     def turn(self, at_s: float) -> list[str]:
         """Kill the executions whose lease has expired, and return their ids."""
         lease = self._lease
-        if lease is None or at_s - lease.heard_s <= NUMBERS.job_lease_s:
+        if lease is None or at_s <= min([lease.until_s, *lease.deadlines_s.values()]):
             return []
-        why = WHY.format(at_s - lease.heard_s)
         ended = []
         for name, executor in self._having(lease.did).items():
             try:
-                ended += _kill(executor, lease, why)
+                ended += _kill(executor, lease, at_s)
             except ExecutorError as error:
                 logger.warning("ending the executions of %s: %s", name, error.detail)
         return ended
 
-    def run(self, stop: threading.Event) -> None:
-        """Check the lease every second until the worker stops."""
+    def run(self, stop: threading.Event, *, stands_in: bool = False) -> None:
+        """Check the lease every second until `stop` is set. Whoever `stands_in` for the worker reads its file."""
         while not stop.wait(LOOK_S):
             try:
+                if stands_in:
+                    self.remember()
                 self.turn(now_s())
             except Exception:
                 logger.exception("ending executions whose lease has expired")
 
 
-def _kill(executor: Runtime, lease: Lease, why: str) -> list[str]:
+def _kill(executor: Runtime, lease: Lease, at_s: float) -> list[str]:
     ended = []
-    for found in executor.executions(lease.did):
-        if found.state == State.RUNNING and found.allocation_id not in lease.staying:
-            logger.warning("killing %s: %s", found.execution_id, why)
-            executor.kill(found.execution_id, Cause.CUT_OFF, why)
-            ended.append(found.execution_id)
+    for execution in executor.executions(lease.did):
+        if execution.state == State.RUNNING and at_s > lease.ends_s(execution.allocation_id):
+            logger.warning("killing %s: %s", execution.execution_id, WHY)
+            executor.kill(execution.execution_id, Cause.CUT_OFF, WHY)
+            ended.append(execution.execution_id)
     return ended
 
 

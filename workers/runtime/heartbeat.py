@@ -23,11 +23,13 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import same
 from deployments.lifecycle.nodes.services import loss
 from deployments.lifecycle.nodes.services.loss import node_beat
+from node.hosts.rules.lease import now_s
 from node.models import Node
+from node.outside import OUTSIDE
 from node.selectors import host_node
 from node.wake import node_queue, wake
 from node.workers.delay import pulse
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_fenced, on_worker_node
 from node.workers.services import leave
 from workers.runner import reconciliation
 from workers.runtime import fencing
@@ -59,19 +61,21 @@ def beat_once(node: Node, *, starting: bool = False) -> bool:
             return False
         _alive(node, starting=starting)
         pulse(settings.DMS_HOME.path("run"))
+        if on_worker_node():
+            OUTSIDE.leader_follow()
     except (DatabaseFault, Refusal) as fault:
         logger.warning("the heartbeat failed: %s", fault)
     return True
 
 
 def _alive(node: Node, *, starting: bool) -> None:
-    if not on_worker_node():
+    if not is_fenced():
         node_beat(node, timezone.now(), starting=starting)
         return
     if starting or Node.objects.filter(pk=node.pk).exclude(lost_at=None).exists():
         reconciliation.unwanted_remove(node)
     staying = loss.not_redeployed(node)
-    at = fencing.now_s()
+    at = now_s()
     back = node_beat(node, timezone.now(), starting=starting)
     fencing.FENCE.heard(node.identity.did, at, staying)
     if back:

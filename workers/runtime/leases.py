@@ -12,7 +12,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 from typing import Final
 
-from django.db import close_old_connections
+from django.db import close_old_connections, connection
 from django.db.models import Exists, OuterRef
 from django.utils import timezone
 
@@ -23,6 +23,7 @@ from deployments.models import Allocation, Job
 from deployments.remote.services.jobs import jobs_due, lease_end, leased_in, must_end_at
 from deployments.rules import states
 from deployments.rules.states import UNWANTED
+from node.hosts.rules.lease import now_s
 from node.models import Node
 from node.wake import unsent
 from node.workers.rules import on_worker_node
@@ -31,6 +32,7 @@ from workers.executors.registry import executors
 from workers.remote.reports import reports_send
 from workers.runner.reconciliation import guarded
 from workers.runner.sync import Runner
+from workers.runtime.fencing import FENCE
 
 LOOK_S: Final = 1.0
 # A report is late when this part of the lease has passed without an answer.
@@ -64,6 +66,8 @@ class Leases:
         )
         jobs = list(rows)
         now = timezone.now()
+        if connection.vendor == "postgresql":  # a file is never away
+            FENCE.limit(self._node.identity.did, self._deadlines_s(jobs))
         ending = (
             set(rows.filter(Exists(leased.filter(desired__in=UNWANTED))).values_list("pk", flat=True))
             if jobs
@@ -81,6 +85,15 @@ class Leases:
             moments += self._lapse(jobs)
             self._renew(jobs, timeout_s=max(LOOK_S, _until(moments, NUMBERS.job_lease_s / 4)))
         return _until(moments, LOOK_S) if jobs else min(NUMBERS.job_report_s, NUMBERS.job_lease_s * LATE)
+
+    def _deadlines_s(self, jobs: Collection[Job]) -> dict[str, float]:
+        """Return by when the leased instances on this node must have ended, on the clock of the fence."""
+        ends = {job.pk: must_end_at(job) for job in jobs if job.lease_s}
+        rows = Allocation.objects.filter(deployment__in=ends, node=self._node, leased=True)
+        running = rows.filter(status=Allocation.Status.RUNNING).values_list("pk", "deployment")
+        boot = timezone.now() - timedelta(seconds=now_s())
+        # The second more lets the engine, which knows the cause, come first.
+        return {key: round((ends[job] - boot).total_seconds() + LOOK_S) for key, job in running}
 
     def _lapse(self, jobs: Collection[Job]) -> list[datetime]:
         """End the jobs whose lease was over before the last sweep should have run; return when the others follow."""

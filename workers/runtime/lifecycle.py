@@ -7,17 +7,18 @@ from functools import partial
 
 from django.conf import settings
 from django.db import Error as DatabaseFault
-from django.db import close_old_connections
+from django.db import close_old_connections, connection
 
 from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import did_of
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.conversation import part_claims_drop
+from node.hosts.rules.lease import now_s
 from node.machine.services.hardware import WORKER_STARTED, node_event
 from node.models import Node
 from node.wake import node_queue, send
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_fenced
 from node.workers.stopping import STOPPING
 from workers.executors.base import Runtime
 from workers.executors.registry import executors
@@ -25,7 +26,7 @@ from workers.runner import reconciliation
 from workers.runner.health.runner import ALARM, Runner
 from workers.runner.sync import runner_of
 from workers.runtime import heartbeat
-from workers.runtime.fencing import FENCE, now_s
+from workers.runtime.fencing import FENCE
 from workers.runtime.key_agent import KeyHolder
 from workers.runtime.leases import Leases
 from workers.runtime.threads import in_thread
@@ -60,7 +61,7 @@ def _check_health(node: Node) -> None:
 
 
 def _node_of_key() -> Node:
-    did = did_of(custody.node_key().public)
+    did = did_of(custody.own_key().public)
     node = Node.objects.select_related("identity").filter(identity__did=did).first()
     if node is None:
         raise Refusal(
@@ -74,12 +75,12 @@ def _node_of_key() -> Node:
 def own_node() -> Node:
     """Return the node whose key is in this home.
 
-    A worker node that cannot reach its site waits for it, and meanwhile applies the lease of the previous process.
+    A fenced node that cannot reach its site waits for it, and meanwhile applies the lease of the previous process.
     """
     try:
         return _node_of_key()
     except DatabaseFault:
-        if not on_worker_node():
+        if not is_fenced():
             raise
     FENCE.remember()
     while True:
@@ -120,7 +121,7 @@ def begin(node: Node) -> None:
     """Start the node's threads, and send the task that adopts the executions."""
     in_thread("heartbeat", partial(heartbeat.beat, node, STOPPING))
     in_thread("leases", partial(Leases(node, runner_of(node.pk)).run, STOPPING))
-    if on_worker_node():
+    if connection.vendor == "postgresql" or is_fenced():
         in_thread("fence", partial(FENCE.run, STOPPING))
     in_thread("health", partial(_check_health, node))
     with reconciliation.guarded("noting the start of", node.name):

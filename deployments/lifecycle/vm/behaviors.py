@@ -33,8 +33,8 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.storage.image.services import VM, image_add, image_delete
 from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
+from node.hosts.selectors import leader_node
 from node.machine.services.ledger import IMAGES
-from node.selectors import host_node
 from node.wake import node_queue, wake
 
 
@@ -104,7 +104,7 @@ def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
         bundle=request.bundle,
     )
     if request.url:
-        wake(IMAGES, queue=node_queue(host_node().pk))
+        wake(IMAGES, queue=node_queue(leader_node().pk))
     return _item(row)
 
 

@@ -17,6 +17,8 @@ from deployments.placement.pool.messages import (
     PoolSite,
     PoolTotals,
 )
+from node.hosts.rules.lease import own_term
+from node.hosts.selectors import leader_node
 from node.machine.rules.gpus import subtract_gpus
 from node.machine.rules.resources import Resources
 from node.machine.services.balance import account_of
@@ -37,8 +39,10 @@ def pool_of(
         .prefetch_related("reservations")
         .order_by("name")
     )
-    host = min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
-    own = [_own(node, now, is_host=node is host) for node in nodes]
+    host = (
+        leader_node() if own_term() else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+    )
+    own = [_own(node, now, is_host=node == host) for node in nodes]
     sites = [PoolSite(name=own_site_name(), machines=own), *lenders]
     totals = _totals(sites)
     if request.filters:

@@ -16,10 +16,12 @@ from deployments.placement.pool.behaviors import POOL
 from deployments.placement.pool.messages import PoolRequest, PoolResponse
 from deployments.placement.pool.selectors import pool_of
 from node.actors.invocation import may
+from node.hosts.rules.lease import own_term
 from node.pages.requests import invoke, response_of
 from node.peers.services.peers import own_addresses
 from node.site.rules import invitation_warnings, only_here
 
+HOSTS = "/dms/node/hosts/list"
 INVITE = "/dms/node/workers/invite"
 
 
@@ -62,6 +64,7 @@ def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpRespon
         "lenders": lenders,
         "lent": sum(len(site.machines) for site in lenders),
         "may_invite": is_root(identity_of(request)),
+        "hosts": response_of(request, HOSTS, {}) if own_term() and may(identity_of(request), HOSTS) else None,
     }
     return render(request, "node/list.html", context | more, status=status)
 
@@ -75,7 +78,10 @@ def machine_invite(request: HttpRequest) -> HttpResponse:
         return _page(request)
     name = request.POST.get("node", "").strip()
     try:
-        made, addresses = invoke(request, INVITE, {"Node": name}), own_addresses()
+        made, addresses = (
+            invoke(request, INVITE, {"Node": name, "Host": "host" in request.POST}),
+            own_addresses(),
+        )
         # The page has its own words for this warning, with a link.
         made["Warnings"] = [text for text in made["Warnings"] if text not in invitation_warnings(addresses)]
         return _page(request, made=made, made_for=name, only_here=only_here(addresses))

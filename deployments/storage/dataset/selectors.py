@@ -20,8 +20,8 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import File
 from deployments.spec.ensemble.workload.model import Workload
+from node.hosts.selectors import leader_node
 from node.machine.rules.quantities import show_bytes
-from node.selectors import host_node
 
 State = DatasetVersion.State
 
@@ -145,7 +145,7 @@ class Travel:
                 DatasetVersion.objects.filter(digest__in=digests).values_list("digest", "size_bytes")
             )
             copies = DatasetCopy.objects.filter(site="", digest__in=digests).values_list("node", "digest")
-            self._present = {*copies, *((host_node().pk, digest) for digest in digests)}
+            self._present = {*copies, *((leader_node().pk, digest) for digest in digests)}
 
     def _lacking(self, name: str, node_id: UUID) -> list[File]:
         return [file for file in self._mounts.get(name, ()) if (node_id, file.digest) not in self._present]

@@ -18,11 +18,11 @@ from deployments.storage.dataset.selectors import may_travel
 from deployments.storage.transfer.progress import writers_of
 from deployments.storage.transfer.services import why_not_copied
 from deployments.storage.volume.room import rooms_on
+from node.hosts.selectors import leader_node
 from node.machine.rules.quantities import show_bytes
 from node.models import Node, Outgoing, Peer, Volume
 from node.pages.live import changed
 from node.peers.services.outgoing import DELIVER
-from node.selectors import host_node
 from node.wake import NETWORK, wake
 
 State = DatasetVersion.State
@@ -45,7 +45,7 @@ def room_for(owner: Identity) -> tuple[int, str]:
     """Return the most bytes that a new original may have, and what limits them."""
     most = NUMBERS.files_max_bytes
     return min(
-        [*rooms_on(host_node(), owner), (most, f"one may have {show_bytes(most)} (DMS_FILES_MAX_BYTES)")]
+        [*rooms_on(leader_node(), owner), (most, f"one may have {show_bytes(most)} (DMS_FILES_MAX_BYTES)")]
     )
 
 

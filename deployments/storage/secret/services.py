@@ -227,8 +227,12 @@ def sealed_values(values: Values, reader: PublicKey) -> bytes:
 
 
 def opened_values(sealed: bytes) -> dict[str, Value]:
-    """Return the values that were sealed for the node of this process. Raises KeyFault."""
-    document: dict[str, Any] = json.loads(open_sealed(custody.node_key(), sealed))
+    """Return the values that were sealed for the site or the node of this process. Raises KeyFault."""
+    try:
+        opened = open_sealed(custody.node_key(), sealed)
+    except KeyFault:
+        opened = open_sealed(custody.own_key(), sealed)
+    document: dict[str, Any] = json.loads(opened)
     return {
         name: Value(base64.b64decode(data), base64.b64decode(seed)) for name, (seed, data) in document.items()
     }

@@ -215,6 +215,10 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/node/hardware/spec", "/dms/node/hardware/usage", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ResourcesResponse: ...
     @overload
+    def __call__(self, path: Literal["/dms/node/hosts/lead"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> HandOverResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/node/hosts/list"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> HostsResponse: ...
+    @overload
     def __call__(self, path: Literal["/dms/node/image/delete"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ImageDeleteResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/node/image/list"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ImageListResponse: ...
@@ -584,6 +588,10 @@ class Helper(Protocol):
     def __call__(self, session: object, path: Literal["/dms/node/graph"], payload: Mapping[str, object], *, yes: bool = ...) -> GraphResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/hardware/spec", "/dms/node/hardware/usage", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object], *, yes: bool = ...) -> ResourcesResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/node/hosts/lead"], payload: Mapping[str, object], *, yes: bool = ...) -> HandOverResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/node/hosts/list"], payload: Mapping[str, object], *, yes: bool = ...) -> HostsResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/image/delete"], payload: Mapping[str, object], *, yes: bool = ...) -> ImageDeleteResponse: ...
     @overload
@@ -1057,6 +1065,7 @@ GpuPortion = TypedDict("GpuPortion", {"index": NotRequired[int | None], "model":
 GpuUseDocument = TypedDict("GpuUseDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool], "vram_used": NotRequired[int], "busy_percent": NotRequired[float], "temperature_celsius": NotRequired[float], "power_watts": NotRequired[float], "power_limit_watts": NotRequired[float]})
 Grant = TypedDict("Grant", {"id": int, "owner": str, "issuer": str, "subject": str, "action": str, "capabilities": NotRequired[list[str]], "topics": NotRequired[list[str]], "expires_at": str, "revoked_at": NotRequired[str | None], "created_at": str})
 GraphResponse = TypedDict("GraphResponse", {"Vertices": list[VertexDocument], "Edges": list[EdgeDocument]})
+HandOverResponse = TypedDict("HandOverResponse", {"Name": str, "URL": str})
 HandleAddress = TypedDict("HandleAddress", {"host": NotRequired[str], "inbox": NotRequired[str]})
 HandleDocument = TypedDict("HandleDocument", {"id": HandleKey, "did": DidObject, "addr": HandleAddress})
 HandleKey = TypedDict("HandleKey", {"pub": NotRequired[str]})
@@ -1067,8 +1076,11 @@ HookAddress = TypedDict("HookAddress", {"ID": str, "Name": str, "Repositories": 
 HookCallEntry = TypedDict("HookCallEntry", {"ID": int, "At": str, "Event": str, "From": str, "State": str, "Version": NotRequired[int], "Reason": str})
 HookEntry = TypedDict("HookEntry", {"Maker": str, "Pull": bool, "Workflow": str, "CreatedAt": str, "ExpiresAt": NotRequired[str], "Void": str, "Calls": list[HookCallEntry]})
 HookInfo = TypedDict("HookInfo", {"ID": str, "Name": str, "Repositories": list[str], "Hook": NotRequired[HookEntry]})
+HostItem = TypedDict("HostItem", {"Name": str, "NodeID": str, "URL": str, "State": str, "Present": bool, "Leads": bool, "Risks": list[HostRisk]})
+HostRisk = TypedDict("HostRisk", {"Text": str, "Hint": str})
 HostState = TypedDict("HostState", {"state": str, "detail": str, "addresses": list[str]})
 HostViewDeed = TypedDict("HostViewDeed", {"deed": str, "count": float, "worth": float, "why": str})
+HostsResponse = TypedDict("HostsResponse", {"Hosts": list[HostItem], "Since": NotRequired[str]})
 Hours = TypedDict("Hours", {"zone": NotRequired[str], "open": NotRequired[list[Span]], "own": NotRequired[list[str]], "notice_s": NotRequired[float]})
 Image = TypedDict("Image", {"id": int, "image_id": NotRequired[str], "names": NotRequired[list[str]], "node": str, "state": NotRequired[str], "progress": NotRequired[str], "size_bytes": NotRequired[int], "counted_bytes": NotRequired[int], "brought": NotRequired[bool], "busy": NotRequired[bool], "owner": str, "team": str | None, "created_at": NotRequired[str], "used_at": NotRequired[str]})
 ImageDeleteResponse = TypedDict("ImageDeleteResponse", {"OK": bool, "Name": str, "Node": str, "SizeBytes": int})

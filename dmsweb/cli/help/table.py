@@ -39,10 +39,12 @@ VERBS: Final = {
     "firewall": "node.firewall:firewall",
     "forward": "port.forward:forward",
     "get": "deployment.lists:get",
+    "hand-over": "node.hosts:hand_over",
     "hardware": "node.machine:hardware",
     "help": "familiar.verbs:help_",
     "history": "change.versions:history",
     "hook": "change.hook:hook",
+    "hosts": "node.hosts:hosts",
     "image": "deployment.image:image",
     "images": "deployment.image:listing",
     "inspect": "familiar.verbs:inspect",
@@ -143,7 +145,7 @@ NOUNS: Final = {
     "machines": Noun(
         "List the machines of the pool. Offer one, or pool with another site.",
         "invite join peers onboard offboard drain capability preferences allow firewall resources hardware benchmark "
-        "image worker",
+        "image worker hosts hand-over",
         listing="node.pool:machines",
     ),
     "costs": Noun(

@@ -9,6 +9,8 @@ from typing import Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.home import Home
+from dmsweb.launch.hosts.kit import kit_unpack
 from dmsweb.launch.shared import Shared
 from node.actors.rules.envelope import Envelope, compose
 from node.actors.rules.handle import Handle
@@ -23,8 +25,11 @@ from workers.transport.https import Https
 TIMEOUT_S = 20.0
 
 
-def redeem(text: str, progress: Callable[[str], object]) -> Shared:
-    """Return the addresses that the site shares with this machine. Raises Refusal if the link or the site refuses."""
+def redeem(text: str, progress: Callable[[str], object], home: Home | None = None) -> Shared:
+    """Return the addresses that the site shares with this machine. Raises Refusal if the link or the site refuses.
+
+    If the link invites a host, `home` gets the site's keys.
+    """
     link = Link.parse(text)
     link.check_time(time.time_ns())
     if link.offers != (MACHINE,):
@@ -36,7 +41,10 @@ def redeem(text: str, progress: Callable[[str], object]) -> Shared:
     key = rules.new_key()
     progress(f"asking {link.name} at {link.addresses[0]}")
     given = rules.unseal(_ask(link, rules.public_hex(key)), key, link.holder)
-    return Shared(str(given["database_url"]), str(given["redis_url"]), host_did=link.did)
+    site = Shared(str(given["database_url"]), str(given["redis_url"]), host_did=link.did)
+    if home is not None and "host" in given:
+        kit_unpack(home, given["host"], site)
+    return site
 
 
 def _ask(link: Link, public: str) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import IO, Any
 
 import click
 
@@ -26,6 +26,12 @@ from dmsweb.cli.common.session import Session, verb
     "PostgreSQL for that, which is installed if missing.",
 )
 @click.option(
+    "--database",
+    type=click.File(),
+    metavar="FILE",
+    help="With --address: a file with the URL of a PostgreSQL to use, in place of one on this machine.",
+)
+@click.option(
     "--port", type=click.IntRange(1, 65535), default=8765, show_default=True, help="Port of the site."
 )
 @click.option(
@@ -34,7 +40,9 @@ from dmsweb.cli.common.session import Session, verb
 @click.option(
     "--node", default="", metavar="NAME", help="With --join: name of the node; default: the host name."
 )
-def install(session: Session, address: str, port: int, link: str, node: str) -> None:
+def install(
+    session: Session, address: str, database: IO[str] | None, port: int, link: str, node: str
+) -> None:
     """Install the service, wait until it is ready, and show how to go on."""
     from dmsweb.launch.service.installation import Options, install
 
@@ -42,7 +50,10 @@ def install(session: Session, address: str, port: int, link: str, node: str) -> 
         raise click.UsageError(
             "--join makes this machine a node of a site elsewhere, and --address is for a new site"
         )
-    answer = _done(lambda: install(Options(address, port, link, node), session.output.log))
+    if database and not address:
+        raise click.UsageError("--database needs --address")
+    options = Options(address, port, link, node, database.read().strip() if database else "")
+    answer = _done(lambda: install(options, session.output.log))
 
     def people(out: Output) -> None:
         if link:

@@ -21,7 +21,7 @@ from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
-from dmsweb.launch.doctor import backups, examine, firewall
+from dmsweb.launch.doctor import backups, examine, firewall, hosts
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
@@ -159,6 +159,8 @@ def status(session: Session) -> None:
         release = f"  version {document['version']}" if document["version"] else ""
         out.line(f"{state}  {document['url'] or ''}  home {document['home']}{release}".replace("    ", "  "))
         out.line(f"{document['did'] or 'no identity yet'}  {document['peer_id'] or ''}")
+        if document["leads"] is not None:
+            out.line("this host leads the site" if document["leads"] else "another host leads the site")
         for name, found in document["places"].items():
             place = ", ".join(found["place"].values()) or "location unknown"
             out.line(f"{name}: {place} ({found['from']}: {found['detail']}) {found.get('hint', '')}".rstrip())
@@ -224,12 +226,21 @@ def _backups_of_site(session: Session) -> Check:
     return backups.standing(None)
 
 
+def _hosts_of_site(session: Session) -> list[Check]:
+    """Return whether a site with several hosts would outlive each of them."""
+    document = control.status(session.home)
+    if document["ready"] and document["leads"] is not None and document["url"] and not session.url:
+        with if_answered(session.output, "the state of the hosts is not known"):
+            return hosts.survival(session.call("/dms/node/hosts/list"))
+    return []
+
+
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
 def doctor(session: Session) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
     site = _sandbox_of_site(session)
     checks = [site if site and check.name == site.name else check for check in examine(session.home)]
-    checks += [_firewall_of_site(session), _backups_of_site(session)]
+    checks += [_firewall_of_site(session), _backups_of_site(session), *_hosts_of_site(session)]
 
     def people(out: Output) -> None:
         for check in checks:

@@ -76,6 +76,14 @@ def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)  # noqa: T201
 
 
+def assets_ensure() -> None:
+    """Install and collect the files of the pages. Raises Refusal."""
+    try:
+        assets(say)
+    except SetUpFault as fault:
+        raise Refusal("cannot_start", str(fault)) from None
+
+
 def bring_up(home: Home, bind: str, port: int, *, detach: bool) -> tuple[control.Start, dict[str, Any]]:
     """Start a site and wait until it is ready.
 
@@ -92,10 +100,7 @@ def bring_up(home: Home, bind: str, port: int, *, detach: bool) -> tuple[control
             status=500,
         ) from None
     os.environ["DMS_HOME"] = str(home.root)  # child processes need it, too, if --home chose the home
-    try:
-        assets(say)
-    except SetUpFault as fault:
-        raise Refusal("cannot_start", str(fault)) from None
+    assets_ensure()
     started = control.start(home, bind, port, detach=detach)
     found: dict[str, Any] = {}
     try:

@@ -14,10 +14,11 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.launch.up import end_start, follow
+from dmsweb.cli.launch.up import assets_ensure, end_start, follow
 from dmsweb.env import env_text
 from dmsweb.home import Home
 from dmsweb.launch import control, shared
+from dmsweb.launch.hosts import membership
 
 
 @verb(
@@ -66,8 +67,14 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         from dmsweb.cli.launch.redeem import redeem
 
         home.create()
-        shared.keep(home, redeem(link, session.output.log))
-    _require_invitation(home)
+        if home.path("db", "dms.sqlite3").exists():
+            hint = "choose an empty DMS_HOME; the link is still good"
+            raise Refusal("home_in_use", f"{home.root} has the data of a site", status=409, hint=hint)
+        shared.keep(home, redeem(link, session.output.log, home))
+    if membership.is_host(home):
+        assets_ensure()  # it may come to serve the pages
+    else:
+        _require_invitation(home)
     started = control.supervise(home, "dmsweb.launch.worker", ("--node", node), detach=detach)
     try:
         follow(home, started, {})
@@ -94,6 +101,9 @@ def _require_invitation(home: Home) -> None:
 
 
 def _ready(out: Output, document: dict[str, Any]) -> None:
+    if document["leads"]:
+        out.line(f"ready: this host leads the site at {document['url']}")
+        return
     out.line(f"ready: node {document['node']} ({document['did']})")
     out.line(
         f"to offer a part of it, run {DMS} onboard --node {document['node']} .. at the site's host node, "
@@ -131,7 +141,7 @@ def _last(log: Any) -> str:
 def _leave(home: Home) -> dict[str, Any]:
     """Withdraw the node's offer from the site, stop the worker, and delete the site's addresses from this home."""
     known = shared.kept(home)
-    if known is None:
+    if known is None and not membership.is_host(home):
         raise Refusal(
             "not_joined",
             f"{home.root} is not the home of a worker node",
@@ -142,7 +152,7 @@ def _leave(home: Home) -> dict[str, Any]:
 
     asked = subprocess.run(
         [sys.executable, "-P", "-m", "dmsweb.launch.leaving"],
-        env={**os.environ, **known.environment()},
+        env={**os.environ, **(known.environment() if known else {})},
         capture_output=True,
         text=True,
         check=False,

@@ -176,7 +176,10 @@ def end(out: Output, answer: answers.PeerEndResponse) -> None:
 @click.option(
     "--worker", is_flag=True, help="Invite a machine as a worker node of this site, not another site."
 )
-@click.option("--node", default="", metavar="NAME", help="With --worker: name of the worker node.")
+@click.option(
+    "--host", is_flag=True, help="Invite a machine that can also run the site, when this one is lost."
+)
+@click.option("--node", default="", metavar="NAME", help="With --worker or --host: name of the node.")
 def invite(
     session: Session,
     pool: bool,
@@ -186,15 +189,17 @@ def invite(
     member_days: float,
     note: str,
     worker: bool,
+    host: bool,
     node: str,
 ) -> None:
     """Print the link and the capabilities that it gives; with --worker, the command for the other machine."""
-    if worker:
-        invited = session.call("/dms/node/workers/invite", {"Node": node})
+    if worker or host:
+        # A site of an earlier release refuses a member that it does not know.
+        invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
         session.show(invited, lambda out: _invited_worker(out, invited))
         return
     if node:
-        raise click.UsageError("--node needs --worker")
+        raise click.UsageError("--node needs --worker or --host")
     pooled = ["/dms/deployment"] if pool else []
     request = {
         "Can": [*can, *pooled],

@@ -10,6 +10,7 @@ from pathlib import Path
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.home import Home
+from dmsweb.launch import shared
 from dmsweb.launch.broker import broker_command, broker_program
 from dmsweb.launch.processes.child import Recipe
 from dmsweb.launch.processes.members import SUPERVISED
@@ -59,6 +60,12 @@ def broker_recipe(home: Home, environment: dict[str, str]) -> Recipe | None:
             str(fault), "or remove the setting: then only processes on this machine can connect"
         ) from None
     return Recipe("redis", command, environment, home.path("log", "redis.log"))
+
+
+def fence_recipe(home: Home) -> Recipe:
+    """Return the process that fences this machine's executions while no worker runs."""
+    environment = site_environment(home, "", 0) | shared.missing(home)
+    return Recipe("fence", _python("dmsweb.launch.hosts.fence"), environment, home.path("log", "fence.log"))
 
 
 def names(kind: str, count: int) -> list[str]:

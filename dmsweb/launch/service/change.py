@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release, unit
 
 COPY = places.HOME.path("before-change")
@@ -64,7 +65,8 @@ def apply(wanted: Wanted, say: Callable[[str], object]) -> None:
     with _signals(_interrupt, signal.SIGTERM, signal.SIGHUP):
         try:
             unit.stop()
-            if data and "worker" not in wanted.arguments:
+            # Another host may write meanwhile, and to go back to a copy would lose that.
+            if data and "worker" not in wanted.arguments and not membership.is_host(places.HOME):
                 say("copying the databases")
                 _require(wanted.folder, "save", COPY)
                 saved = True

@@ -40,6 +40,8 @@ class Options:
     port: int = 8765
     link: str = ""
     node: str = ""
+    # The URL of a PostgreSQL that the site uses in place of one on this machine.
+    database: str = ""
 
 
 def install(options: Options, say: Callable[[str], None]) -> dict[str, Any]:
@@ -52,8 +54,7 @@ def install(options: Options, say: Callable[[str], None]) -> dict[str, Any]:
     settings = {**(places.settings() or unit.environment()), "DMS_HOME": str(places.HOME.root)}
     arguments = ["up", "--port", str(options.port)]
     if options.address:
-        password = postgresql.password_in(settings.get("DATABASE_URL", ""))
-        settings["DATABASE_URL"] = postgresql.ensure(options.address, password, say)
+        settings["DATABASE_URL"] = _database(options, settings, say)
         settings["DMS_BROKER_LISTEN"] = f"{options.address}:{BROKER_PORT}"
         if "DMS_PUBLIC_URL" not in settings:
             settings["DMS_TLS"] = "self"
@@ -62,6 +63,21 @@ def install(options: Options, say: Callable[[str], None]) -> dict[str, Any]:
     _finish(settings, say)
     status = control.status(places.HOME)
     return {"url": status["url"], "login": _login_link(), "release": folder.name, **_containers()}
+
+
+def _database(options: Options, settings: Mapping[str, str], say: Callable[[str], None]) -> str:
+    """Return the address of the database that the site shares; make one on this machine unless it has another."""
+    known = settings.get("DATABASE_URL", "")
+    if options.database and (fault := shared.database_fault(options.database)):
+        raise Refusal(
+            "not_shared", fault, hint=f"write {shared.DATABASE_HINT.partition('=')[2]} into the file"
+        )
+    if options.database and known not in ("", options.database):
+        hint = f"stop the service, copy it with pg_dump and pg_restore, and change DATABASE_URL in {places.SETTINGS}"
+        raise Refusal("home_in_use", "the site has another PostgreSQL database", status=409, hint=hint)
+    if options.database or ("DMS_BROKER_LISTEN" in settings and known and not postgresql.is_own(settings)):
+        return options.database or known
+    return postgresql.ensure(options.address, postgresql.password_in(known), say)
 
 
 def upgrade(say: Callable[[str], None]) -> dict[str, Any]:
@@ -110,11 +126,11 @@ def uninstall(say: Callable[[str], None], *, purge: bool) -> dict[str, Any]:
             say(f"some workloads may remain: {done.stderr.strip()[-300:]}")
     places.UNIT.unlink()
     unit.systemctl("daemon-reload")
-    url = places.settings().get("DATABASE_URL", "")
+    settings = places.settings()
     places.COMMAND.unlink(missing_ok=True)
     _delete(places.CODE)
     if purge:
-        if shared.kept(places.HOME) is None and postgresql.password_in(url):
+        if shared.kept(places.HOME) is None and postgresql.is_own(settings):
             postgresql.remove()
         shutil.rmtree(places.SETTINGS.parent, ignore_errors=True)
         _delete(places.HOME.root)
@@ -179,7 +195,7 @@ def _worker(options: Options, folder: Path, say: Callable[[str], None]) -> dict[
             hint=f"sudo {DMS} uninstall --purge deletes it; sudo {DMS} backup FILE saves it before",
         )
     places.HOME.create()
-    site = redeem(options.link, say)
+    site = redeem(options.link, say, places.HOME)
     shared.keep(places.HOME, site)
     publication.trust(site.database_url)
     places.own(places.HOME.root)

@@ -8,7 +8,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import places
+from dmsweb.launch.shared import database_hosts
 
 NAME = "dms"
 ADMIN = "postgres"
@@ -78,10 +79,14 @@ def missed_its_address(url: str, wait_s: float = ADDRESS_WAIT_S) -> bool:
 
 def main() -> None:
     """Restart a PostgreSQL that started before the site's address existed: it never tries that address again."""
-    url = places.settings().get("DATABASE_URL", "")
-    own = places.settings().get("DMS_BROKER_LISTEN", "").rpartition(":")[0].strip("[]")
-    if password_in(url) and urlsplit(url).hostname == own and missed_its_address(url):
+    if is_own(places.settings()) and missed_its_address(places.settings()["DATABASE_URL"]):
         places.run(["systemctl", "try-restart", "postgresql"], "restarting PostgreSQL")
+
+
+def is_own(settings: Mapping[str, str]) -> bool:
+    """Say whether the service's settings name the database that `ensure` has made on this machine."""
+    url, own = settings.get("DATABASE_URL", ""), settings.get("DMS_BROKER_LISTEN", "").rpartition(":")[0]
+    return database_hosts(url) == [own.strip("[]")] and bool(password_in(url))
 
 
 def password_in(url: str) -> str:

@@ -20,15 +20,17 @@ from pathlib import Path
 from typing import IO
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
 from capabilities.key.rules.keys import PrivateKey, PublicKey
 from capabilities.rules.refusal import Refusal
+from dmsweb.database.address import DatabaseAddress
 from dmsweb.home import write_private
 from dmsweb.launch import shared
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release
 
 PART_BYTES = 4 << 20
-CONNECT_S = 10
 MAKE = (
     "CREATE TABLE IF NOT EXISTS dms_release"
     " (name text, platform text, part integer, data bytea, signer text, signature bytea, PRIMARY KEY (name, part))"
@@ -51,7 +53,7 @@ def publish(url: str, folder: Path) -> None:
     """Store the packages of the release in `folder`, in place of an earlier release."""
     key = _signing_key()
     signer = key.public.peer_id()
-    with tempfile.TemporaryFile() as file, psycopg.connect(url) as connection:
+    with tempfile.TemporaryFile() as file, _connected(url) as connection:
         connection.execute(MAKE)
         connection.execute(WIDEN)
         known = "SELECT 1 FROM dms_release WHERE name = %s AND signer = %s"
@@ -71,7 +73,7 @@ def publish(url: str, folder: Path) -> None:
 def trust(url: str) -> None:
     """Note the key that signs the releases of the site which this machine joins."""
     TRUSTED.unlink(missing_ok=True)
-    with psycopg.connect(url) as connection:
+    with _connected(url) as connection:
         found = _offered(connection)
     if found:
         TRUSTED.parent.mkdir(parents=True, exist_ok=True)
@@ -83,7 +85,7 @@ def follow(url: str, say: Callable[[str], object]) -> bool:
 
     Raises Refusal if another key signed the release, or somebody changed it.
     """
-    with psycopg.connect(url, connect_timeout=CONNECT_S) as connection, tempfile.TemporaryFile() as file:
+    with _connected(url) as connection, tempfile.TemporaryFile() as file:
         # The site publishes a release in one transaction, which locks the table. The snapshot must begin after its end.
         _offered(connection)
         connection.rollback()
@@ -106,6 +108,10 @@ def follow(url: str, say: Callable[[str], object]) -> bool:
         release.switch(release.unpack(name, lambda packages: _extract(file, packages)))
     release.tidy()
     return True
+
+
+def _connected(url: str) -> psycopg.Connection:
+    return psycopg.connect(make_conninfo(**DatabaseAddress.parse(url).libpq()))
 
 
 def _offered(connection: psycopg.Connection) -> tuple[str, str, str, bytes] | None:
@@ -152,7 +158,8 @@ def _extract(file: IO[bytes], packages: Path) -> None:
 def main() -> None:
     """Follow the site of this machine."""
     known = shared.kept(places.HOME)
-    if known is None:
+    # Any host may be the first with a new release, so each is upgraded by its operator.
+    if known is None or membership.is_host(places.HOME):
         return
     try:
         follow(known.database_url, print)

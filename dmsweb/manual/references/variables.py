@@ -48,6 +48,11 @@ GROUPS: dict[str, list[Variable]] = {
             "`up`, `user`, `role`, `team`, `cap`, `audit`, `backup`",
             "SQLite in the home",
         ),
+        V(
+            "DMS_FAILOVER",
+            "`1` makes [leases](hosts.md#times) long enough for a failover of the database",
+            "`1` under `up` and `worker` with several hosts, or several servers in `DATABASE_URL`",
+        ),
         V("REDIS_URL", "another broker; `rediss://..?ssl_ca_certs=FILE` uses TLS", "the site's own Redis"),
         V("DMS_BROKER_LISTEN", "`ADDRESS:PORT` of the own Redis, which gets a password", "a private socket"),
         V("DMS_WORKER_DATABASE_URL", "the database's address for worker nodes", "`DATABASE_URL`"),

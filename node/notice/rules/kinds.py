@@ -26,6 +26,7 @@ class Kind(StrEnum):
     SHARED = "shared"
     BUDGET = "budget"
     NODE_LOST = "node_lost"
+    NEW_LEADER = "new_leader"
     SITE_LOST = "site_lost"
     SITE_LATE = "site_late"
     DISK_FULL = "disk_full"
@@ -71,6 +72,7 @@ ABOUT: Final[Mapping[Kind, About]] = {
     Kind.SHARED: About("Something is shared with you", "user-plus", "blue"),
     Kind.BUDGET: About("A budget is nearly or wholly spent", "coins", "orange"),
     Kind.NODE_LOST: About("A machine is lost", "server-2", "red", operators=True),
+    Kind.NEW_LEADER: About("Another host leads the site", "arrows-exchange", "orange", operators=True),
     Kind.SITE_LOST: About("A site is lost", "world", "red", operators=True),
     Kind.SITE_LATE: About("This site is late", "clock", "orange", operators=True),
     Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),

@@ -13,7 +13,7 @@ from node.graph.selectors import sites_graph
 from node.models import Peer
 from node.pages.rules.states import state_of
 from node.peers.selectors.sightings import Sight, look
-from node.selectors import local_node, peers_visible_to
+from node.selectors import peers_visible_to, site_node
 
 
 def document(identity: Identity) -> dict[str, Any]:
@@ -22,7 +22,7 @@ def document(identity: Identity) -> dict[str, Any]:
     peers = list(peers_visible_to(identity).defer("record").order_by("pk"))
     sights = {peer.did: seen.of(peer) for peer in peers}
     graph = sites_graph({did: sight.rtt_ms for did, sight in sights.items()})
-    return {"here": str(local_node()), "sites": [site(peer, sights[peer.did], graph) for peer in peers]}
+    return {"here": str(site_node()), "sites": [site(peer, sights[peer.did], graph) for peer in peers]}
 
 
 def site(peer: Peer, sight: Sight, graph: Graph) -> dict[str, Any]:

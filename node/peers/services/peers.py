@@ -18,6 +18,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from node.actors.registry import Call
+from node.hosts.rules.lease import own_term
+from node.hosts.selectors import host_urls
 from node.machine.services.hardware import node_event
 from node.models import Node, Peer, PeerEvent
 from node.outside import OUTSIDE
@@ -28,14 +30,14 @@ from node.peers.rules.delivery import Carried
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.selectors.names import identity_rename
 from node.peers.services.host import own_multiaddrs
-from node.selectors import local_node
+from node.selectors import site_node
 from node.site.selectors import site_address
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)
 
 
 def own_addresses() -> list[str]:
-    """Return this site's addresses: DMS_ADVERTISE, else that of its settings, else the address at which it listens.
+    """Return this site's addresses: DMS_ADVERTISE, else that of its settings, else those at which its hosts listen.
 
     The addresses of its libp2p host follow. With DMS_ADVERTISE=none they are the only ones.
     """
@@ -51,7 +53,7 @@ def told_addresses() -> list[str]:
     if not said and (address := site_address()):
         said = [address]
     if not said:
-        said = OUTSIDE.site_urls()[:1]
+        said = [*OUTSIDE.site_urls()[:1], *(host_urls() if own_term() else ())]
     return [place_check(address) for address in said]
 
 
@@ -81,7 +83,7 @@ def own_fingerprint() -> str:
 
 def own_record() -> AddressRecord:
     """Return this site's address record, signed now."""
-    node = local_node()
+    node = site_node()
     nodes = Node.objects.select_related("identity").order_by("created_at")[: NUMBERS.peer_addresses_max]
     return AddressRecord.issue(
         custody.node_key(),
@@ -179,7 +181,7 @@ def clock_note(peer: Peer, offset_ms: int) -> str:
     peer.clock_offset_ms = offset_ms
     if bool(before) != bool(after):
         text = f"{peer}: {after or 'its clock agrees with ours again'}"
-        node_event(local_node(), "clock", text, peer=peer.did, offset_ms=offset_ms)
+        node_event(site_node(), "clock", text, peer=peer.did, offset_ms=offset_ms)
     return after
 
 

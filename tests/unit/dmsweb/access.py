@@ -45,6 +45,7 @@ A: /dms/role/list /dms/role/remove /dms/role/set /dms/user/add /dms/user/disable
 A: /dms/user/invitation/list /dms/user/invitation/revoke /dms/user/invite /dms/user/list /dms/user/role
 A: /dms/user/machine
 A: /dms/backup/set /dms/backup/remove
+OP: /dms/node/hosts/list /dms/node/hosts/lead
 OP: /dms/backup/status /dms/backup/start /dms/backup/prove
 A: /dms/storage/move
 OP: /dms/storage/status

@@ -10,9 +10,9 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
 from deployments.rules.paths import ensemble_path
+from node.hosts.selectors import leader_node
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
-from node.selectors import host_node
 from workers.streams.node import read_stream
 from workers.streams.questions import Chunks
 
@@ -68,4 +68,4 @@ class HostSource:
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the host node sends."""
         chunks = tuple(chunk for group in groups for chunk in group)
-        return read_stream(host_node(), Chunks(self._allocation, digest, chunks))
+        return read_stream(leader_node(), Chunks(self._allocation, digest, chunks))

@@ -26,9 +26,9 @@ from deployments.storage.secret.services import (
     secrets_given,
     values_before,
 )
+from node.hosts.selectors import leader_node
 from node.models import Peer
 from node.peers.services.sending import ask, of_peer
-from node.selectors import host_node
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
@@ -75,7 +75,7 @@ def _obtained(allocation: Allocation, names: set[str]) -> Values:
 def values_for(allocation: Allocation) -> Values:
     """Return the secrets of an allocation. Raise Refusal, with a status of 500 or more if another try may help."""
     if on_worker_node():
-        return _opened(ask_node(host_node(), Secrets(allocation.pk)))
+        return _opened(ask_node(leader_node(), Secrets(allocation.pk)))
     if allocation.deployment.site:
         return _from_orchestrator(allocation)
     return values_to_start(allocation)

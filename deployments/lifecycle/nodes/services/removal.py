@@ -19,9 +19,10 @@ from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE, fail_ask
 from deployments.services.timeline import record
 from node.actors.registry import Call
+from node.hosts.selectors import leader_node
+from node.hosts.services import host_remove
 from node.machine.services.hardware import node_event
 from node.models import Node, Onboarding
-from node.selectors import host_node
 from node.wake import wake
 from node.workers.selectors import away_since
 from node.workers.services import leave
@@ -53,6 +54,7 @@ def node_give_up(call: Call, *, force: bool) -> int:
             Allocation.objects.filter(pk=row.pk).update(desired=row.desired)
             allocation_ended(row, Ending(Cause.GONE, why))
     with transaction.atomic():
+        host_remove(node)
         leave(node, call.now)
         Onboarding.objects.filter(node=node).delete()
         node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
@@ -60,7 +62,7 @@ def node_give_up(call: Call, *, force: bool) -> int:
 
 
 def _refuse(node: Node, call: Call) -> None:
-    if node.pk == host_node().pk:
+    if node.pk == leader_node().pk:
         raise Refusal(
             "own_site", f"{node.name} is the host node of the site", status=409, hint="name a worker node"
         )

@@ -24,6 +24,7 @@ from deployments.rules.reasons import Line
 from deployments.spec.ensemble.workload.machine import KVM
 from node.capability.rules.money import Rates
 from node.capability.services import coordinates_of, place_of, rates_of
+from node.hosts.rules.lease import own_term
 from node.machine.rules.ledger import UNITS
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.services.capacity import Spare
@@ -162,7 +163,7 @@ def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]
     """
     host = host or host_node()
     found = {node.pk: str(node.hardware.get("address") or "") for node in nodes}
-    if host.pk in found:
+    if host.pk in found and not own_term():  # the address of a site with several hosts is not one machine's
         told = next((address for address in told_addresses() if not is_multiaddr(address)), "")
         found[host.pk] = urlsplit(told).hostname or found[host.pk]
     return found

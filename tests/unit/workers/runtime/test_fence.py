@@ -207,3 +207,14 @@ def test_a_machine_of_another_release_has_said_goodbye_by_the_time_that_it_says_
     Node.objects.filter(pk=node.pk).update(left_at=None)
     assert not heartbeat.beat_once(node)
     assert said == [False]
+
+
+def test_the_job_of_another_site_ends_at_its_own_deadline_also_after_a_restart(tmp_path: Path) -> None:
+    engine = Engine("guest", "own")
+    before = made(tmp_path, engine)
+    before.limit("did", {"guest": 105.0})
+    before.heard("did", 100.0, {"guest"})
+    fence = made(tmp_path, engine)
+    fence.remember()
+    assert fence.turn(105.0) == []
+    assert fence.turn(106.0) == ["guest-1"]

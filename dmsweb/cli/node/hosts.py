@@ -1,0 +1,69 @@
+"""`hosts` and `hand-over`: the machines that can run the site, and which of them does."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+import click
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import answers
+from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.common.simple import says
+from dmsweb.launch import control
+from node.pages.rules.states import word_of
+
+LOOK_S = 0.5
+
+
+@verb("hosts", help="List the machines that can run the site, and whether it would outlive the loss of each.")
+@says("/dms/node/hosts/list")
+def hosts(out: Output, answer: answers.HostsResponse) -> None:
+    if not answer["Hosts"]:
+        out.line(f"the site has one host, and stops with it; {DMS} invite --host adds another")
+        return
+    rows = [
+        [
+            host["Name"],
+            "leads" if host["Leads"] else "can take over" if host["Present"] else word_of(host["State"]),
+            host["URL"],
+            "stops or loses data" if host["Risks"] else "goes on",
+        ]
+        for host in answer["Hosts"]
+    ]
+    risks = [[f"{risk['Text']}; {risk['Hint']}" for risk in host["Risks"]] for host in answer["Hosts"]]
+    out.listing(table(("host", "role", "address", "without it, the site"), rows), risks)
+
+
+@verb("hand-over", help="Let another host lead the site, and wait until it does. Workloads keep running.")
+@click.argument("name", default="")
+def hand_over(session: Session, name: str) -> None:
+    """Ask the leader to stop, and then ask the site who leads until that is the chosen host."""
+    chosen = session.call("/dms/node/hosts/lead", {"To": name})
+    session.output.log(f"waiting for {chosen['Name']}; the site does not answer for a few seconds")
+    until = time.monotonic() + NUMBERS.ready_timeout_s
+    while _leader(session) != chosen["Name"]:
+        if time.monotonic() > until:
+            hint = f"log/supervisor.log in its home says why; the site answers at {chosen['URL']} if it does lead"
+            raise Refusal("no_successor", f"{chosen['Name']} has not taken over", status=504, hint=hint)
+        time.sleep(LOOK_S)
+    session.show(chosen, f"{chosen['Name']} leads the site at {chosen['URL']}")
+
+
+def _leader(session: Session) -> str:
+    """Return the name of the leader; empty while the site does not answer."""
+    client = session.client
+    if client.local:
+        status = control.status(session.home)
+        if not status["ready"]:
+            return ""
+        client = replace(client, url=status["url"])
+    with suppress(Refusal):
+        listed = client.call("/dms/node/hosts/list", {})["Hosts"]
+        return next((str(host["Name"]) for host in listed if host["Leads"]), "")
+    return ""

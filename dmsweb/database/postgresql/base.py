@@ -1,0 +1,50 @@
+"""Connects to the server that answered last, and keeps a former leader out of the database."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar
+
+import psycopg
+from django.db.backends.postgresql import base
+
+from dmsweb.database.address import Server, listed, servers_in
+from node.hosts.rules import lease
+
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    """Django's wrapper of a connection."""
+
+    # Celery opens a connection for each task. Each would wait for a silent server that is first in the list.
+    _answered: ClassVar[Server | None] = None
+
+    def get_connection_params(self) -> dict[str, Any]:
+        params = super().get_connection_params()
+        if "," in params.get("host", "") and "hostaddr" not in params:
+            servers = servers_in(params["host"], params.get("port", ""))
+            params |= listed(tuple(sorted(servers, key=self._not_answered)))
+        return params
+
+    def _not_answered(self, server: Server) -> bool:
+        last = self._answered
+        return last is None or server.host != last.host or server.port not in ("", last.port)
+
+    def init_connection_state(self) -> None:
+        super().init_connection_state()
+        DatabaseWrapper._answered = Server(self.connection.info.host, str(self.connection.info.port))
+        if term := lease.own_term():
+            self._enter(term)
+
+    def _enter(self, term: int) -> None:
+        """Mark this session with the leader's term, and close it if that term is over.
+
+        A new leader takes the lease, and then ends all sessions with another mark. So a session that passes the
+        check here is ended there.
+        """
+        try:
+            self.connection.execute(lease.MARK_SESSION, [term])
+            if self.connection.execute(lease.IS_TERM, [term]).fetchone() is None:
+                raise psycopg.OperationalError("another host leads the site now")
+        except psycopg.Error:
+            self.connection.close()
+            self.connection = None
+            raise

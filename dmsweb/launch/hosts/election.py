@@ -1,0 +1,128 @@
+"""The supervisor's side of the elector: it knows whether this machine leads, follows, or has to wait.
+
+Standard library only.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from dmsweb.env import env_text, tls_self
+from dmsweb.home import Home
+from dmsweb.launch.broker import broker_listen
+from dmsweb.launch.hosts.membership import Membership
+from dmsweb.launch.listen import site_url
+from dmsweb.launch.processes.child import Child, Recipe
+from node.hosts.rules.lease import now_s
+
+SOCKET_VARIABLE: Final = "DMS_ELECTOR_FD"
+WILDCARDS: Final = ("0.0.0.0", "::")
+MESSAGE_MAX: Final = 8192
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The result of one look at the lease.
+
+    This host leads in `term` until `until_s`, or another one leads at `leader_url`, or the lead is `vacant`. With only
+    `trouble`, nothing new is known.
+    """
+
+    term: int = 0
+    until_s: float = 0.0
+    hands_over: bool = False
+    leader_url: str = ""
+    leader_broker: str = ""
+    vacant: bool = False
+    trouble: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Leading:
+    """This machine acts for the site."""
+
+    term: int
+
+
+@dataclass(frozen=True, slots=True)
+class Following:
+    """This machine is a worker node of the leader at `url`. `broker` is empty if the site's Redis does not move."""
+
+    url: str
+    broker: str
+
+
+class Election:
+    """The elector of a machine, and its newest outcome."""
+
+    def __init__(self, home: Home, membership: Membership, environment: Mapping[str, str]) -> None:
+        self.membership = membership
+        self.trouble = ""
+        self._outcome = Outcome()
+        self._reader, self._writer = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._reader.setblocking(False)
+        own = [
+            f"--peer-id={membership.peer_id}",
+            f"--url={url_of(membership)}",
+            f"--broker={_broker(membership)}",
+        ]
+        command = [
+            sys.executable,
+            "-P",
+            "-m",
+            "dmsweb.launch.hosts.elector",
+            *(own if membership.is_host else ()),
+        ]
+        descriptors = {SOCKET_VARIABLE: self._writer.fileno()}
+        log = home.path("log", "elector.log")
+        self.elector = Child(Recipe("elector", command, environment, log, descriptors=descriptors))
+
+    def fileno(self) -> int:
+        """Return the socket that is readable when there is a new outcome."""
+        return self._reader.fileno()
+
+    @property
+    def hands_over(self) -> bool:
+        """Whether this host is asked to let another one lead, and may still act meanwhile."""
+        return self._outcome.hands_over and now_s() < self._outcome.until_s
+
+    def standing(self) -> Leading | Following | None:
+        """Read the elector's news, and return what this machine may be now."""
+        with suppress(BlockingIOError):
+            while True:
+                outcome = Outcome(**json.loads(self._reader.recv(MESSAGE_MAX)))
+                self.trouble = outcome.trouble
+                if outcome.vacant or not outcome.trouble:
+                    self._outcome = outcome
+        newest = self._outcome
+        if newest.term:
+            return Leading(newest.term) if now_s() < newest.until_s and not newest.hands_over else None
+        return Following(newest.leader_url, newest.leader_broker) if newest.leader_url else None
+
+    def forget(self) -> None:
+        """Drop all outcomes so far, so that the next role follows from a new look."""
+        self.standing()
+        self._outcome = Outcome()
+
+
+def url_of(membership: Membership) -> str:
+    """Return the address at which the other machines reach the site while this host leads."""
+    host = membership.address if membership.bind in WILDCARDS else membership.bind
+    direct = site_url(host, membership.port, "https" if tls_self() else "http")
+    # A host that listens on its loopback is behind a proxy.
+    return direct if host == membership.address else env_text("DMS_PUBLIC_URL").rstrip("/") or direct
+
+
+def _broker(membership: Membership) -> str:
+    """Return HOST:PORT of this host's own Redis; empty if the site uses another one."""
+    if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE") or (at := broker_listen()) is None:
+        return ""
+    host = membership.address if at[0] in WILDCARDS else at[0]
+    return f"[{host}]:{at[1]}" if ":" in host else f"{host}:{at[1]}"

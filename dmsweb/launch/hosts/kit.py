@@ -1,0 +1,84 @@
+"""The kit of a new host: the site's key, its secret files and its variables."""
+
+from __future__ import annotations
+
+import os
+from typing import Final, TypedDict
+
+from capabilities.key.rules import keystore
+from capabilities.key.rules.keys import PrivateKey
+from dmsweb.env import env_text
+from dmsweb.home import Home
+from dmsweb.launch import shared
+from dmsweb.launch.broker import LISTEN, broker_listen
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.hosts.election import WILDCARDS
+from dmsweb.launch.hosts.membership import Membership
+from workers.probes.network import address_towards
+
+FILES: Final = (
+    *(f"secrets/{name}" for name in ("site", "django", "broker", "swarm.key")),
+    *(f"tls/{name}" for name in ("key.pem", "certificate.pem")),
+)
+# The beginnings of the variables that say something about the site, and not about one machine.
+VARIABLES: Final = (
+    *("DMS_PUBLIC_URL", "DMS_APPS_DOMAIN", "DMS_ALLOWED_HOSTS", "DMS_TLS", "DMS_HSTS_", "DMS_SECRET_KEY"),
+    *("DMS_OIDC_", "DMS_EMAIL_", "DMS_APPRISE_SCHEMES", "DMS_PEER_PLAIN_HTTP", "DMS_P2P_BOOTSTRAP"),
+    *("DMS_JOB_LEASE_S", "DMS_PART_LOST_S", "DMS_SHARE_LOST_S", "DMS_LEAD_", "DMS_TAKEOVER_S"),
+)
+
+
+class Kit(TypedDict):
+    """`key` is the site's, in libp2p's format as hex. `broker_port` is 0 if the site's Redis is not its own."""
+
+    key: str
+    files: dict[str, str]
+    settings: dict[str, str]
+    bind: str
+    port: int
+    broker_port: int
+
+
+def kit_pack(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> Kit:
+    """Return the kit of this host's site."""
+    names = {name.removesuffix("_FILE") for name in os.environ if name.startswith(VARIABLES)}
+    return Kit(
+        key=key.marshal().hex(),
+        files={name: home.path(name).read_text() for name in FILES if home.path(name).exists()},
+        settings={name: env_text(name) for name in sorted(names)},
+        bind="" if own.bind == own.address else own.bind,
+        port=own.port,
+        broker_port=broker_port,
+    )
+
+
+def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
+    """Make `home` that of a host. The key that a worker node has there stays the key of its node."""
+    given = os.environ.get("DMS_PASSPHRASE")
+    passphrase, cost = given or home.secret("passphrase"), 0 if given else keystore.RANDOM_N
+    site_file, own_file = home.path("key", "dms.json"), home.path("secrets", "node-key.json")
+    if site_file.exists() and not own_file.exists():
+        site_file.rename(own_file)
+    own_key = keystore.read_or_make(own_file, passphrase, cost)
+    site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
+    keystore.write(site_file, keystore.seal("dms", site_key, passphrase, cost))
+    for name in kit["files"].keys() & FILES:
+        keystore.replace(home.path(name), kit["files"][name])
+    address = own_address(site.database_url)
+    shown = f"[{address}]" if ":" in address else address
+    broker = (
+        {LISTEN: f"{shown}:{kit['broker_port']}"} if kit["broker_port"] else {"REDIS_URL": site.redis_url}
+    )
+    settings = {**kit["settings"], **broker, "DATABASE_URL": site.database_url}
+    membership.file_of(home).unlink(missing_ok=True)
+    membership.write(
+        home, Membership(own_key.public.peer_id(), address, kit["bind"] or address, kit["port"], settings)
+    )
+
+
+def own_address(database_url: str) -> str:
+    """Return the address at which the other machines reach this one: that of its Redis, or towards the database."""
+    at = broker_listen()
+    if at is not None and at[0] not in WILDCARDS:
+        return at[0]
+    return next(filter(None, map(address_towards, shared.database_hosts(database_url))), "127.0.0.1")

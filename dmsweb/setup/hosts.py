@@ -1,0 +1,112 @@
+"""The steps by which a site gets several hosts, and by which one of them begins to lead."""
+
+from __future__ import annotations
+
+from django.conf import settings
+from django.db import Error as DatabaseFault
+from django.db import connection
+from django.utils import timezone
+
+from capabilities.key import custody
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.database.schema import release
+from dmsweb.env import env_text
+from dmsweb.launch.broker import broker_listen
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.hosts.election import url_of
+from dmsweb.launch.hosts.kit import Kit, kit_pack, own_address
+from dmsweb.launch.hosts.membership import Membership
+from dmsweb.launch.processes import members
+from node.hosts.rules.lease import own_term
+from node.hosts.services import host_register, leader_announce
+from node.models import Host, Leadership, Node
+from node.workers.rules import on_worker_node
+
+
+def own_node() -> Node:
+    """Return the node of this machine."""
+    return Node.objects.select_related("identity").get(peer_id=custody.own_key().public.peer_id())
+
+
+def begin() -> None:
+    """Make this machine the first of several hosts. Its supervisor then starts the site again, as the leader."""
+    if own_term():
+        return
+    if not members.supervised():
+        raise Refusal(
+            "not_supervised",
+            "only a supervisor can take and give up the lead, and this site runs without one",
+            status=409,
+            hint=f"start it with {DMS} up",
+        )
+    node = own_node()
+    own = _first(node)
+    host_register(node, url=url_of(own), address=own.address, now=timezone.now())
+    membership.write(settings.DMS_HOME, own)
+
+
+def _first(node: Node) -> Membership:
+    address = own_address(env_text("DMS_WORKER_DATABASE_URL") or env_text("DATABASE_URL"))
+    return Membership(node.peer_id, address, env_text("DMS_BIND"), settings.DMS_PORT)
+
+
+def kit() -> Kit:
+    """Return what a new host gets."""
+    own = membership.read(settings.DMS_HOME)
+    if own is None:
+        hint = f"make a new one with {DMS} invite --host"
+        raise Refusal(
+            "invitation_unknown", "the site was restored after this invitation", status=409, hint=hint
+        )
+    listen = None if env_text("REDIS_URL") else broker_listen()
+    return kit_pack(settings.DMS_HOME, custody.node_key(), own, listen[1] if listen else 0)
+
+
+def register(node: Node) -> bool:
+    """Store this machine's address if it is a host, and say whether it is one. Raises Refusal."""
+    own = membership.read(settings.DMS_HOME)
+    if own is None or not own.is_host:
+        return False
+    host_register(node, url=url_of(own), address=own.address, now=timezone.now())
+    return True
+
+
+def lead_begin() -> Node:
+    """Return the node of a supervisor that starts the site. Raises Refusal if the site has a leader, and it is none."""
+    node = own_node()
+    if own_term():
+        register(node)
+        Node.objects.filter(pk=node.pk).update(release=release())
+        leader_announce(node, timezone.now())
+    elif _has_several():
+        is_host = Host.objects.filter(node=node).exists()
+        if is_host:  # the machine failed between the rows and the file, or its home is an older copy
+            membership.write(settings.DMS_HOME, _first(node))
+        hint = "start it again" if is_host else f"run {DMS} invite --host on a host, and its command here"
+        raise Refusal(
+            "not_elected", "the site has several hosts, and this home has no part in that", hint=hint
+        )
+    return node
+
+
+def unelected_refuse() -> None:
+    """Refuse a process of the site that no supervisor would stop when another host leads."""
+    if not on_worker_node() and _has_several():
+        hint = f"start this host with {DMS} up"
+        raise Refusal(
+            "not_elected", "a site with several hosts needs their supervisors", status=503, hint=hint
+        )
+
+
+def leader_follow() -> None:
+    """Tell the supervisor of a worker node that the site's Redis now moves with its leader."""
+    if not membership.file_of(settings.DMS_HOME).exists() and _has_several():
+        membership.write(settings.DMS_HOME, Membership())
+
+
+def _has_several() -> bool:
+    try:
+        return connection.vendor == "postgresql" and Leadership.objects.exists()
+    except DatabaseFault:  # a web process waits for the tables
+        return False

@@ -1,0 +1,100 @@
+"""Makes a node a host, announces a new leader, and hands the lead over."""
+
+from __future__ import annotations
+
+import hashlib
+from datetime import datetime
+
+from django.conf import settings
+from django.db import transaction
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from node.actors.registry import Call
+from node.hosts.selectors import hosts, is_present
+from node.machine.services.hardware import node_event
+from node.models import Host, Leadership, Node
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify_operators
+from node.pages.live import changed
+
+SHARED_SECRETS = ("site", "django", "broker")
+
+
+def host_register(node: Node, *, url: str, address: str, now: datetime) -> None:
+    """Note that this machine is a host. The first one becomes the leader. Raises Refusal if its secrets differ."""
+    own = _fingerprint()
+    with transaction.atomic():
+        first = {"holder": node.peer_id, "announced": node.peer_id, "since": now, "fingerprint": own}
+        leadership, _ = Leadership.objects.get_or_create(pk=1, defaults=first)
+        if leadership.fingerprint != own:
+            folder = settings.DMS_HOME.path("secrets")
+            raise Refusal(
+                "other_secrets",
+                f"{folder} has other secrets than the site's other hosts",
+                status=409,
+                hint=f"copy the files {', '.join(SHARED_SECRETS)} from the same folder of another host",
+            )
+        Host.objects.update_or_create(node=node, defaults={"url": url, "address": address})
+
+
+def _fingerprint() -> str:
+    secrets = " ".join(settings.DMS_HOME.secret(name) for name in SHARED_SECRETS)
+    return hashlib.sha256(f"dms:hosts:1 {secrets}".encode()).hexdigest()
+
+
+def leader_announce(node: Node, now: datetime) -> None:
+    """Tell the operators that this node leads, unless it did so before."""
+    with transaction.atomic():
+        rows = Leadership.objects.filter(holder=node.peer_id).exclude(announced=node.peer_id)
+        former = Node.objects.filter(peer_id__in=rows.values("announced")).first()
+        if not rows.update(announced=node.peer_id, since=now):
+            return
+        node_event(node, "presence", f"leads the site, after {former}")
+        notify_operators(
+            Kind.NEW_LEADER,
+            key=f"{node.pk}:{now.timestamp()}",
+            title=f"{node.name} leads the site now",
+            text=f"{former} led it before.",
+            path="/nodes/#hosts",
+        )
+
+
+def lead_hand_over(call: Call, name: str) -> Node:
+    """Ask the leader to stop, so that the named host leads, or else any other; return that host. Raises Refusal."""
+    leadership = Leadership.objects.first()
+    holder = leadership.holder if leadership else ""
+    others = [host for host in hosts() if host.node.peer_id != holder and is_present(host, call.now)]
+    chosen = next((host.node for host in others if name in ("", host.node.name)), None)
+    if chosen is None:
+        names = ", ".join(host.node.name for host in others)
+        raise Refusal(
+            "no_successor",
+            f"{name} is not another host that runs" if name else "no other host runs",
+            status=409,
+            hint=f"these can take over: {names}" if names else f"{DMS} invite --host adds one",
+        )
+    with transaction.atomic():
+        Leadership.objects.update(successor=chosen.peer_id)
+        node_event(chosen, "presence", "is to lead the site", actor=call.invoker.did)
+    return chosen
+
+
+def leader_refuse(node: Node) -> None:
+    """Raise Refusal if the node leads the site."""
+    if Leadership.objects.filter(holder=node.peer_id).exists():
+        raise Refusal(
+            "own_site", f"{node.name} leads the site", status=409, hint=f"first run {DMS} machines hand-over"
+        )
+
+
+def host_remove(node: Node) -> None:
+    """Let a node that leaves the site lead no more."""
+    if Host.objects.filter(node=node).delete()[0]:
+        changed(f"node.{node.pk}")
+
+
+def hosts_forget() -> None:
+    """Make a restored site one of a single host. The backup has no other host's key."""
+    Host.objects.all().delete()
+    Leadership.objects.all().delete()

@@ -1,0 +1,53 @@
+"""Whether a site would outlive each of its hosts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from node.hosts.rules.survival import Database, Dependency, HostFacts, risks_of
+
+ONE, TWO, THREE = HOSTS = [HostFacts(f"host{number}", f"10.0.0.{number}", True) for number in (1, 2, 3)]
+PATRONI = Database(frozenset(host.address for host in HOSTS), ONE.address, standbys=2, synchronous=True)
+MANAGED = Database(frozenset({"10.9.9.9"}), "10.9.9.9", standbys=0, synchronous=False)
+
+
+def risks(hosts, database, *dependencies):
+    named = {
+        host.name: [risk.text for risk in risks_of(host, hosts, database, dependencies)] for host in hosts
+    }
+    return {name: "; ".join(texts) for name, texts in named.items() if texts}
+
+
+def test_three_hosts_with_synchronous_replication_outlive_each_one():
+    assert risks(HOSTS, PATRONI) == {}
+
+
+def test_two_hosts_suffice_only_with_a_database_elsewhere():
+    assert risks([ONE, TWO], MANAGED) == {}
+    assert ["two hosts only" in text for text in risks([ONE, TWO], PATRONI).values()] == [True, True]
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        ({"synchronous": False}, "asynchronously"),
+        ({"standbys": 0}, "no standby"),
+        ({"addresses": frozenset({ONE.address})}, "names only this machine"),
+    ],
+)
+def test_a_weak_database_counts_against_its_primary_alone(change, words):
+    ((name, text),) = risks(HOSTS, replace(PATRONI, **change)).items()
+    assert name == ONE.name and words in text
+
+
+def test_while_one_host_is_away_the_site_needs_both_others():
+    assert set(risks([ONE, TWO, replace(THREE, present=False)], PATRONI)) == {ONE.name, TWO.name}
+
+
+def test_a_server_on_one_host_counts_against_it_and_a_local_folder_against_all():
+    assert risks(HOSTS, PATRONI, Dependency("the storage", "", frozenset({TWO.address}))) == {
+        TWO.name: "the storage is on this machine"
+    }
+    assert len(risks(HOSTS, PATRONI, Dependency("the storage", "", on_own_disk=True))) == 3
