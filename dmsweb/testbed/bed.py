@@ -20,7 +20,7 @@ from capabilities.rules.refusal import Refusal, not_found
 from dmsweb.home import Home
 from dmsweb.launch.assets import assets
 from dmsweb.launch.environment import SetUpFault
-from dmsweb.testbed import cleanup, engine, network, peers, relay, release, requirements, site
+from dmsweb.testbed import cleanup, cluster, engine, network, peers, relay, release, requirements, site
 from dmsweb.testbed.rules.links import Links, pairs
 from dmsweb.testbed.rules.plan import Plan, SitePlan, network_free
 from dmsweb.testbed.shell import within
@@ -44,15 +44,16 @@ def up(
     older: int = 0,
     nats: Mapping[str, str] | None = None,
     lans: bool = False,
+    hosts: int = 1,
 ) -> State:
     """Create a test-bed, and wait until all sites know each other; on a failure remove it and raise Refusal.
 
     `workers`: the number of worker nodes of the first site; they are onboarded if `offered`.
     `revision`: an earlier release, which the last `older` sites run.
     `transport`: https, libp2p or both. With libp2p each site joins only the first one, and the network announces them.
-    `nats` and `lans`: see `Plan`.
+    `nats`, `lans` and `hosts`: see `Plan`.
     """
-    requirements.check(engines=engines, workers=workers > 0, nats=bool(nats))
+    requirements.check(engines=engines, workers=workers > 0, nats=bool(nats), hosts=hosts > 1)
     before = load(folder)
     if before is not None and before.ready:
         raise Refusal(
@@ -65,7 +66,9 @@ def up(
         say("removed the remains of an earlier start")
     try:
         assets(say)
-        plan = Plan(folder, count, network_free(folder, network.taken()), workers, nats or {}, lans)
+        plan = Plan(
+            folder, count, network_free(folder, network.taken()), workers, nats or {}, lans, host_count=hosts
+        )
     except (SetUpFault, ValueError) as error:
         raise Refusal("testbed_failed", str(error), status=500) from None
     state = State(plan, engines, transport=transport, older=older)
@@ -88,6 +91,9 @@ def _make(state: State, say: Callable[[str], None], *, offered: bool) -> State:
     plan.run.mkdir(mode=0o700, exist_ok=True)
     network.make(plan)
     _relay_start(plan)
+    if plan.hosts:
+        say("starting etcd and Patroni on the hosts")
+        cluster.create(plan)
     say(f"starting {plan.count} sites on {plan.network}")
     # One thread more than there are processors, because starts also wait for disks and each other.
     with ThreadPoolExecutor((os.cpu_count() or 1) + 1) as pool:
@@ -111,7 +117,9 @@ def _make(state: State, say: Callable[[str], None], *, offered: bool) -> State:
             say("joining them to each other")
             peers.join_all(plan.sites, pool)
         list(pool.map(peers.onboard, plan.sites))
-        for worker in pool.map(lambda one: _worker_start(state, one, offered), plan.workers):
+        # The first invitation of a host starts the site again, which would interrupt another machine's joining.
+        each = map if plan.hosts else pool.map
+        for worker in each(lambda one: _worker_start(state, one, offered), plan.workers):
             say(f"{worker.name} is a node of {plan.sites[0].name}")
     return state
 
@@ -129,7 +137,7 @@ def _worker_start(state: State, one: SitePlan, offered: bool) -> SitePlan:
     one.folder.mkdir(parents=True, exist_ok=True)
     if state.engines:
         engine.start(one)
-    peers.enlist(host, one)
+    peers.enlist(host, one, site.network(state.transport, state.bootstrap))
     if offered:
         peers.onboard(one, host)
     return one
@@ -208,7 +216,7 @@ def _remove(folder: Path) -> bool:
     plan = (load(folder) or State(Plan(folder, 0), False)).plan
     namespaces, files = network.namespaces(plan), [*folder.glob(f"{plan.prefix}*"), *folder.glob(FILE)]
     found = bool(namespaces or files or plan.run.exists())
-    cleanup.end(namespaces, rf"{plan.prefix}(?:site|worker)\d+")
+    cleanup.end(namespaces, rf"{plan.prefix}(?:site|host|worker)\d+")
     network.remove(plan)
     cleanup.cgroups_remove(plan.prefix)
     for path in files:

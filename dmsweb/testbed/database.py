@@ -65,11 +65,24 @@ def start(site: SitePlan) -> None:
     _database(site)
 
 
-def _make(site: SitePlan) -> None:
-    folder = _folder(site)
+def folder_make(folder: Path) -> None:
+    """Create a folder that belongs to the user of PostgreSQL."""
     folder.mkdir(parents=True, exist_ok=True)
     person = pwd.getpwnam(_person())
     os.chown(folder, person.pw_uid, person.pw_gid)
+
+
+def as_its_user() -> tuple[str, ...]:
+    """Return the prefix that runs a command as the user of PostgreSQL, who can still enter root's folders."""
+    rights = ("--inh-caps=-all,+dac_override", "--ambient-caps=-all,+dac_override")
+    group = str(pwd.getpwnam(_person()).pw_gid)
+    return ("setpriv", f"--reuid={_person()}", f"--regid={group}", "--clear-groups", *rights, "--")
+
+
+def _make(site: SitePlan) -> None:
+    folder = _folder(site)
+    folder_make(folder)
+    person = pwd.getpwnam(_person())
     with suppress(FileNotFoundError):
         _password(site).unlink()
     write_private(_password(site), secrets.token_urlsafe(12))
@@ -91,14 +104,11 @@ def _database(site: SitePlan) -> None:
 
 
 def _run(site: SitePlan, program: str, *arguments: str) -> None:
-    """Run a program of PostgreSQL as an ordinary user who can still enter root's folders."""
+    """Run a program of PostgreSQL."""
     folder = programs()
     if folder is None:
         raise Refusal("testbed_failed", "PostgreSQL is not installed", status=500)
-    rights = ("--inh-caps=-all,+dac_override", "--ambient-caps=-all,+dac_override")
-    group = str(pwd.getpwnam(_person()).pw_gid)
-    who = ("setpriv", f"--reuid={_person()}", f"--regid={group}", "--clear-groups", *rights, "--")
-    run(*within(site.netns), "env", "LC_ALL=C", *who, str(folder / program), *arguments)
+    run(*within(site.netns), "env", "LC_ALL=C", *as_its_user(), str(folder / program), *arguments)
 
 
 def _person() -> str:

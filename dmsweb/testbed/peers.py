@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 import time
+from collections.abc import Mapping
 from concurrent.futures import Executor
 from itertools import combinations
 from typing import Any
@@ -72,9 +73,11 @@ def _reached(site: SitePlan) -> list[str]:
     return [peer["did"] for peer in peers if peer["reach"] == "reachable" and peer["rtt_ms"] is not None]
 
 
-def enlist(host: SitePlan, worker: SitePlan) -> None:
+def enlist(host: SitePlan, worker: SitePlan, transport: Mapping[str, str]) -> None:
     """Make a machine a worker node of the host's site, with the command from an invitation."""
-    given = _client(host).call("/dms/node/workers/invite", {"Node": worker.name})["Command"]
+    given = _client(host).call("/dms/node/workers/invite", {"Node": worker.name, "Host": worker.is_host})[
+        "Command"
+    ]
     words = shlex.split(given)[1:]
     command = (sys.executable, "-P", "-m", "dmsweb.cli", *words, "--detach")
     run(
@@ -82,7 +85,7 @@ def enlist(host: SitePlan, worker: SitePlan) -> None:
         *machine.NAMED,
         worker.name,
         *command,
-        environment=machine.environment(worker),
+        environment={**machine.environment(worker), **transport},
         called=f"{DMS} worker on {worker.name}",
     )
 

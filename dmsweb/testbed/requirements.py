@@ -8,15 +8,16 @@ from pathlib import Path
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from dmsweb.testbed import database, engine
+from dmsweb.testbed import cluster, database, engine
 from dmsweb.testbed.shell import PATH
 
 PROGRAMS = {"ip": "iproute2", "nsenter": "util-linux", "unshare": "util-linux"}
 
 
-def check(*, engines: bool, workers: bool = False, nats: bool = False) -> None:
+def check(*, engines: bool, workers: bool = False, nats: bool = False, hosts: bool = False) -> None:
     """Raise Refusal with everything that is missing."""
-    reasons = [*_missing(engines, nats), *(_missing_for_workers() if workers else ())]
+    reasons = [*_missing(engines, nats), *(_missing_for_workers() if workers or hosts else ())]
+    reasons += _missing_for_hosts() if hosts else ()
     if reasons:
         raise Refusal(
             "testbed_needs",
@@ -57,3 +58,12 @@ def _missing_for_workers() -> list[Reason]:
     if not shutil.which("setpriv", path=PATH):
         found.append(Reason("setpriv", "setpriv is not installed", hint="apt-get install util-linux"))
     return found
+
+
+def _missing_for_hosts() -> list[Reason]:
+    hint = "apt-get install patroni python3-etcd etcd-server"
+    names = (name for name in ("patroni", "etcd") if not shutil.which(name, path=PATH))
+    reasons = [Reason(name, f"{name} is not installed", hint=hint) for name in names]
+    if not cluster.FILES.is_dir():
+        reasons.append(Reason("deploy", f"{cluster.FILES} is missing", hint="run it in a checkout"))
+    return reasons

@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.processes import table
-from dmsweb.testbed import cleanup, database, engine, release
+from dmsweb.testbed import cleanup, cluster, database, engine, release
 from dmsweb.testbed.network import NAMESPACES, forget
 from dmsweb.testbed.rules.plan import BROKER_PORT, PORT, Plan, SitePlan
 from dmsweb.testbed.shell import PATH, within
@@ -41,12 +41,13 @@ NAMED = ("unshare", "--uts", "--", "sh", "-c", 'echo "$0" >/proc/sys/kernel/host
 
 def shares(plan: Plan, site: SitePlan) -> bool:
     """Say whether the site has worker nodes, and therefore shares its database and broker."""
-    return plan.worker_count > 0 and site == plan.sites[0]
+    return bool(plan.workers) and site == plan.sites[0]
 
 
-def shared(site: SitePlan) -> dict[str, str]:
+def shared(plan: Plan, site: SitePlan) -> dict[str, str]:
     """Return the settings with which a site shares its database and broker with worker nodes."""
-    return {"DATABASE_URL": database.url(site), "DMS_BROKER_LISTEN": f"{site.address}:{BROKER_PORT}"}
+    url = cluster.url(plan) if site.is_host else database.url(site)
+    return {"DATABASE_URL": url, "DMS_BROKER_LISTEN": f"{site.address}:{BROKER_PORT}"}
 
 
 def network(transport: str, bootstrap: str) -> dict[str, str]:
@@ -90,9 +91,12 @@ def start(
         engine.start(site)
     behind = {"DMS_ADVERTISE": site.url, "DMS_ALLOWED_HOSTS": site.address} if site.nat else {}
     values = {**environment(site), **behind, **(more or {})}
-    if plan is not None and shares(plan, site):
+    if plan is not None and site.is_host:
+        cluster.start(plan, site)
+    elif plan is not None and shares(plan, site):
         database.start(site)
-        values |= shared(site)
+    if plan is not None and shares(plan, site):
+        values |= shared(plan, site)
     home = Home(site.home)
     if table.running_pid(home) is not None:
         return
@@ -156,11 +160,12 @@ def document(plan: Plan, site: SitePlan, engines: bool) -> dict[str, object]:
     return {
         "name": site.name,
         "home": str(site.home),
-        "url": "" if site.is_worker else site.url,
-        "environment": shared(site) if shares(plan, site) else {},
+        "url": "" if site.is_worker and not site.is_host else site.url,
+        "environment": shared(plan, site) if shares(plan, site) else {},
         "netns": site.netns,
         "token": token.read_text().strip() if token.exists() else "",
         "address": site.address,
+        "leads": bool(status["leads"]),
         "nat": site.nat,
         "did": status["did"],
         "state": "ready" if status["ready"] else "starting" if status["running"] else "down",

@@ -53,6 +53,7 @@ class State:
         document = {
             "count": self.plan.count,
             "workers": self.plan.worker_count,
+            "hosts": self.plan.host_count,
             "network": self.plan.network,
             "nats": dict(self.plan.nats),
             "lans": self.plan.lans,
@@ -92,6 +93,7 @@ def load(folder: Path) -> State | None:
         dict(document.get("nats", {})),
         bool(document.get("lans")),
         frozenset(document.get("moved", ())),
+        int(document.get("hosts", 1)),
     )
     return State(
         plan,

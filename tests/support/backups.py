@@ -113,9 +113,9 @@ def sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
 
 
 @contextmanager
-def s3_bucket(folder: Path) -> Iterator[str]:
+def s3_bucket(folder: Path, at: str = "127.0.0.1") -> Iterator[str]:
     """Run MinIO; yield the address of a folder in a bucket that exists."""
-    with s3_server(folder) as address:
+    with s3_server(folder, at) as address:
         host, bucket, _ = address.removeprefix("s3:http://").split("/")
         access_key, secret_key = S3_KEYS.values()
         Minio(host, access_key=access_key, secret_key=secret_key, secure=False).make_bucket(bucket)

@@ -267,6 +267,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "sshfs": _program("sshfs", package="sshfs"),
     "root": _root,
     "cgroup": _cgroup,
+    "patroni": _program("patroni", package="patroni"),
     "testbed": _testbed,
     "assets": _assets,
     "axe": _axe,

@@ -12,7 +12,7 @@ from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.testbed import bed, engine, site
 from dmsweb.testbed import release as releases
 from dmsweb.testbed.rules import links
-from dmsweb.testbed.rules.plan import SITES_MAX, WORKERS_MAX, nats_parse
+from dmsweb.testbed.rules.plan import HOSTS, SITES_MAX, WORKERS_MAX, nats_parse
 from dmsweb.testbed.state import State, folder_of, load, loaded, locked
 
 testbed = verbs(
@@ -38,6 +38,12 @@ DELAY = click.FloatRange(0, NUMBERS.testbed_delay_max_ms)
     type=click.IntRange(0, WORKERS_MAX),
     default=0,
     help="Number of worker nodes of the first site: worker1, worker2, ..",
+)
+@click.option(
+    "--hosts",
+    type=click.Choice([1, HOSTS]),
+    default=1,
+    help="With 3, the first site also has host2 and host3, and a database under Patroni.",
 )
 @click.option("--onboard/--no-onboard", default=True, help="Whether to onboard the worker nodes at once.")
 @click.option(
@@ -66,6 +72,7 @@ def up(
     latency: float,
     docker: bool,
     workers: int,
+    hosts: int,
     onboard: bool,
     transport: str,
     release: str,
@@ -83,7 +90,7 @@ def up(
         nats = nats_parse(nat, nodes)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--nat") from None
-    if "site1" in nats and (workers or transport == "libp2p"):
+    if "site1" in nats and (workers or hosts > 1 or transport == "libp2p"):
         raise click.BadParameter("worker nodes and libp2p need site1 in the open", param_hint="--nat")
     folder = folder_of(session.home)
     with locked(folder):
@@ -100,6 +107,7 @@ def up(
             older=older,
             nats=nats,
             lans=lans,
+            hosts=hosts,
         )
     _show(session, state)
 
@@ -210,7 +218,7 @@ def _people(out: Output, document: dict[str, Any]) -> None:
     rows = [
         [
             one["name"],
-            one["state"],
+            "leads" if one["leads"] else one["state"],
             one["url"],
             "answers" if one["engine"] else "none",
             one["home"],

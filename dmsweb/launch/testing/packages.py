@@ -26,6 +26,9 @@ WANTED = {
     "nginx": ("nginx",),
     "caddy": ("caddy",),
     "/usr/lib/postgresql/*/bin/initdb": ("postgresql",),
+    # A test-bed with three hosts runs the files of deploy/hosts with these.
+    "patroni": ("patroni", "python3-etcd"),
+    "etcd": ("etcd-server",),
     "/bin/busybox": ("busybox-static",),
     "ip": ("iproute2",),
     # The firewall and the routers of private networks are made of these.
@@ -79,6 +82,8 @@ SERVICES = (
     "docker",
     "redis-server",
     "postgresql",
+    "etcd",
+    "patroni",
     "docker-registry",
     "nginx",
     "caddy",

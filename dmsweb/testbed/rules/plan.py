@@ -18,7 +18,7 @@ HUB, MACHINE = 253, 254
 POOLS = IPv4Network("172.16.0.0/12")
 POOL_BITS, NETWORK_BITS = 18, 26
 NETWORKS = IPv4Network("10.64.0.0/10")
-SITES_MAX, WORKERS_MAX = 32, 8
+SITES_MAX, WORKERS_MAX, HOSTS = 32, 8, 3
 PORT, DATABASE_PORT, BROKER_PORT = 8765, 5432, 6379
 # A cone NAT keeps the port of a sender for all targets. A symmetric one takes another port for each target.
 NATS = ("cone", "symmetric")
@@ -45,6 +45,8 @@ class SitePlan:
     nat: str = ""
     # Its site listens here if it is behind a router. Otherwise this is empty.
     inner: str = ""
+    # It is one of the first site's three hosts.
+    is_host: bool = False
 
     @property
     def lan_netns(self) -> str:
@@ -107,7 +109,8 @@ class Plan:
 
     `network` is the /24 of its machines, empty while none is chosen. `worker_count` is the number of worker nodes of
     the first site. `nats` has the kind of NAT for each machine behind one. With `lans`, the other machines have a local
-    network, too. `moved` names the machines that have their second address.
+    network, too. `moved` names the machines that have their second address. The first site has `host_count`
+    hosts.
     """
 
     folder: Path
@@ -117,6 +120,7 @@ class Plan:
     nats: Mapping[str, str] = field(default_factory=dict)
     lans: bool = False
     moved: frozenset[str] = frozenset()
+    host_count: int = 1
 
     @property
     def id(self) -> str:
@@ -150,9 +154,17 @@ class Plan:
 
     @property
     def workers(self) -> tuple[SitePlan, ...]:
-        """The worker nodes of the first site, in order."""
-        numbers = range(1, self.worker_count + 1)
-        return tuple(self._machine(f"worker{one}", self.count + one, is_worker=True) for one in numbers)
+        """The further machines of the first site, in order: its other hosts, and then its worker nodes."""
+        names = [f"host{number}" for number in range(2, self.host_count + 1)]
+        names += [f"worker{number}" for number in range(1, self.worker_count + 1)]
+        return tuple(
+            self._machine(name, number, is_worker=True) for number, name in enumerate(names, self.count + 1)
+        )
+
+    @property
+    def hosts(self) -> tuple[SitePlan, ...]:
+        """The hosts of the first site, if it has several."""
+        return tuple(machine for machine in self.machines if machine.is_host)
 
     @property
     def machines(self) -> tuple[SitePlan, ...]:
@@ -174,7 +186,8 @@ class Plan:
         nat = self.nats.get(name, "")
         inner = self.host(number + INNER) if nat else ""
         folder, run = self.folder / full, self.run / name
-        return SitePlan(name, number, full, address, folder, run, is_worker, nat, inner)
+        is_host = self.host_count > 1 and (number == 1 or name.startswith("host"))
+        return SitePlan(name, number, full, address, folder, run, is_worker, nat, inner, is_host)
 
 
 def nats_parse(texts: Iterable[str], count: int) -> dict[str, str]:

@@ -1,0 +1,46 @@
+# /etc/patroni/config.yml on each of three hosts. docs/guide-hosts.md fills in the variables with envsubst.
+scope: dms
+name: "${ADDRESS}"
+restapi:
+  listen: "${ADDRESS}:8008"
+  connect_address: "${ADDRESS}:8008"
+  authentication: {username: patroni, password: "${CLUSTER_PASSWORD}"}
+# Each Patroni asks only the etcd of its own machine, so a silent one delays nobody.
+etcd3: {host: "127.0.0.1:2379", use_proxies: true}
+bootstrap:
+  initdb: [{encoding: UTF8}, data-checksums]
+  dcs:
+    # These are the shortest times that Patroni allows. A failover then takes half a minute.
+    ttl: 20
+    loop_wait: 2
+    retry_timeout: 8
+    # A write counts only when a standby has it. Otherwise a failover loses writes, and two hosts could lead.
+    synchronous_mode: true
+    synchronous_mode_strict: true
+    postgresql:
+      # A former primary comes back as a standby by itself.
+      use_pg_rewind: true
+      parameters:
+        max_connections: 200
+        # Commits wait this long for a standby that is lost.
+        wal_sender_timeout: 5s
+        # A standby that stays away must not fill the disk of the primary.
+        max_slot_wal_keep_size: 4GB
+postgresql:
+  listen: "127.0.0.1,${ADDRESS}:5432"
+  connect_address: "${ADDRESS}:5432"
+  bin_dir: "${POSTGRESQL_BIN}"
+  data_dir: /var/lib/postgresql/dms
+  remove_data_directory_on_rewind_failure: true
+  authentication:
+    superuser: {username: postgres, password: "${CLUSTER_PASSWORD}"}
+    replication: {username: replicator, password: "${CLUSTER_PASSWORD}"}
+  parameters:
+    unix_socket_directories: ""
+  pg_hba:
+    - host all,replication all 127.0.0.1/32 scram-sha-256
+    - host all,replication all ${ONE}/32 scram-sha-256
+    - host all,replication all ${TWO}/32 scram-sha-256
+    - host all,replication all ${THREE}/32 scram-sha-256
+    # Worker nodes use the site's database, too.
+    - host dms dms all scram-sha-256

@@ -1,0 +1,96 @@
+"""The database of a test-bed site with three hosts: etcd and Patroni on each, with the files of `deploy/hosts`.
+
+Like the engine of a machine, both outlive the site's software and end with their machine.
+"""
+
+from __future__ import annotations
+
+import secrets
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from string import Template
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import ROOT
+from capabilities.rules.refusal import Refusal
+from dmsweb.home import write_private
+from dmsweb.launch.processes.logs import last_line
+from dmsweb.testbed import database
+from dmsweb.testbed.rules.plan import DATABASE_PORT, Plan, SitePlan
+from dmsweb.testbed.shell import PATH, run, within
+
+FILES = ROOT / "deploy" / "hosts"
+LOOK_S = 0.5
+
+
+def url(plan: Plan) -> str:
+    """Return the address of the site's database, with all its servers."""
+    servers = ",".join(f"{host.address}:{DATABASE_PORT}" for host in plan.hosts)
+    return f"postgresql://{database.USER}:{_password(plan)}@{servers}/{database.NAME}"
+
+
+def create(plan: Plan) -> None:
+    """Start all members, and create the site's database as soon as a write is safe. Raises Refusal."""
+    for host in plan.hosts:
+        start(plan, host)
+    # The rules of the cluster admit its superuser only from the hosts.
+    login = url(plan).replace(f"//{database.USER}:", "//postgres:").removesuffix(database.NAME)
+    psql = (*within(plan.hosts[0].netns), "psql", "-Atw", f"{login}postgres?target_session_attrs=read-write")
+    standbys = "SELECT count(*) = 2 AND bool_or(sync_state = 'sync') FROM pg_stat_replication"
+    until = time.monotonic() + NUMBERS.ready_timeout_s + NUMBERS.testbed_database_timeout_s
+    while subprocess.run([*psql, "-c", standbys], capture_output=True, check=False).stdout != b"t\n":
+        if time.monotonic() > until:
+            why = last_line(_folder(plan.hosts[0]) / "patroni.log")
+            raise Refusal("testbed_failed", f"the database of the hosts does not start: {why}", status=500)
+        time.sleep(LOOK_S)
+    role = f"CREATE ROLE {database.USER} LOGIN PASSWORD '{_password(plan)}';"
+    run(*psql, stdin=f"{role} CREATE DATABASE {database.NAME} OWNER {database.USER};", called="psql")
+
+
+def start(plan: Plan, host: SitePlan) -> None:
+    """Start etcd and Patroni on a machine, unless they run."""
+    folder = _folder(host)
+    database.folder_make(folder)
+    values = {
+        "ADDRESS": host.address,
+        "CLUSTER_PASSWORD": _password(plan),
+        "POSTGRESQL_BIN": str(database.programs()),
+        **{name: member.address for name, member in zip(("ONE", "TWO", "THREE"), plan.hosts, strict=True)},
+    }
+    etcd, patroni = (
+        Template((FILES / name).read_text()).substitute(values) for name in ("etcd.env", "patroni.yml")
+    )
+    (folder / "patroni.yml").write_text(patroni)
+    variables = dict(line.split("=", 1) for line in etcd.splitlines() if not line.startswith("#"))
+    # All machines share one file system, so only the folders differ from those of a real host.
+    _launch(host, ["etcd"], variables | {"ETCD_DATA_DIR": str(folder / "etcd")})
+    own = {"PATRONI_POSTGRESQL_DATA_DIR": str(folder / "data"), "HOME": str(folder)}
+    _launch(host, [*database.as_its_user(), "patroni", str(folder / "patroni.yml")], own, name="patroni")
+
+
+def _launch(host: SitePlan, command: Sequence[str], variables: Mapping[str, str], name: str = "etcd") -> None:
+    """Start a program under a lock, with which a second start ends at once."""
+    folder = _folder(host)
+    with (folder / f"{name}.log").open("ab") as log:
+        subprocess.Popen(
+            [*within(host.netns), "flock", "--nonblock", "--close", str(folder / f"{name}.lock"), *command],
+            env={"PATH": PATH, "LC_ALL": "C.UTF-8", **variables},
+            cwd="/",
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
+
+
+def _folder(host: SitePlan) -> Path:
+    return host.folder / "cluster"
+
+
+def _password(plan: Plan) -> str:
+    path = plan.folder / f"{plan.prefix}password"
+    if not path.exists():
+        write_private(path, secrets.token_hex(12))
+    return path.read_text()
