@@ -170,8 +170,9 @@ def test_a_model_goes_from_zero_to_two_sites_and_back_and_no_answer_is_cut():
         asking = pool.submit(streamed, client.with_options(max_retries=12), 5)
         wait_for(lambda: not is_asleep(site, key), what="its wake")
         reached(site, key, "Provisioning")
-        for process in site.processes:
-            kill(site, process["name"])
+        kill(site, "supervisor")  # the kernel ends its children
+        wait_for(lambda: not site.json("status")["running"], what="the end of the site")
+        site.up()
         assert asking.result() == "v2"
         assert [copy["status"] for copy in info(site, key)["Allocations"]] == ["running"]
         shut_down(site, key)
