@@ -14,6 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.client import Client
+from dmsweb.cli.node.hosts import leader_await
 from dmsweb.home import Home
 from dmsweb.testbed import site as machine
 from dmsweb.testbed.rules.plan import SitePlan
@@ -78,6 +79,8 @@ def enlist(host: SitePlan, worker: SitePlan, transport: Mapping[str, str]) -> No
     given = _client(host).call("/dms/node/workers/invite", {"Node": worker.name, "Host": worker.is_host})[
         "Command"
     ]
+    if worker.is_host:
+        leader_await(_client(host))
     words = shlex.split(given)[1:]
     command = (sys.executable, "-P", "-m", "dmsweb.cli", *words, "--detach")
     run(

@@ -72,7 +72,7 @@ def hosts_list(call: Call, request: HostsRequest) -> HostsResponse:
             url=host.url,
             state=node_state(host.node, call.now),
             present=is_present(host, call.now),
-            leads=host.node.peer_id == leadership.holder,
+            leads=host.node.peer_id == leadership.holder and leadership.term > 0,
             risks=[HostRisk(text=risk.text, hint=risk.hint) for risk in risks[host.node.name]],
         )
         for host in listed

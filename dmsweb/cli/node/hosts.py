@@ -12,6 +12,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.common.simple import says
@@ -46,20 +47,24 @@ def hand_over(session: Session, name: str) -> None:
     """Ask the leader to stop, and then ask the site who leads until that is the chosen host."""
     chosen = session.call("/dms/node/hosts/lead", {"To": name})
     session.output.log(f"waiting for {chosen['Name']}; the site does not answer for a few seconds")
-    until = time.monotonic() + NUMBERS.ready_timeout_s
-    while _leader(session) != chosen["Name"]:
-        if time.monotonic() > until:
-            hint = f"log/supervisor.log in its home says why; the site answers at {chosen['URL']} if it does lead"
-            raise Refusal("no_successor", f"{chosen['Name']} has not taken over", status=504, hint=hint)
-        time.sleep(LOOK_S)
+    leader_await(session.client, chosen["Name"])
     session.show(chosen, f"{chosen['Name']} leads the site at {chosen['URL']}")
 
 
-def _leader(session: Session) -> str:
+def leader_await(client: Client, name: str = "") -> None:
+    """Wait until the site answers under the named leader, or under any. Raises Refusal."""
+    until = time.monotonic() + NUMBERS.ready_timeout_s
+    while not (leader := _leader(client)) or name not in ("", leader):
+        if time.monotonic() > until:
+            hint = f"log/supervisor.log in its home says why; {DMS} machines hosts on a host says who leads"
+            raise Refusal("no_successor", f"{name or 'the host'} does not lead yet", status=504, hint=hint)
+        time.sleep(LOOK_S)
+
+
+def _leader(client: Client) -> str:
     """Return the name of the leader; empty while the site does not answer."""
-    client = session.client
     if client.local:
-        status = control.status(session.home)
+        status = control.status(client.home)
         if not status["ready"]:
             return ""
         client = replace(client, url=status["url"])

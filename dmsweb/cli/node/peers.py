@@ -196,6 +196,10 @@ def invite(
     if worker or host:
         # A site of an earlier release refuses a member that it does not know.
         invited = session.call("/dms/node/workers/invite", {"Node": node, **({"Host": True} if host else {})})
+        if host:
+            from dmsweb.cli.node.hosts import leader_await
+
+            leader_await(session.client)  # the first invitation starts the site again
         session.show(invited, lambda out: _invited_worker(out, invited))
         return
     if node:
