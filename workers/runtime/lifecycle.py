@@ -112,6 +112,8 @@ def forget_claims(node: Node) -> bool:
     """
     part_claims_drop()
     _hold_keys()
+    if is_fenced():
+        FENCE.remember()  # the first heartbeat may fail
     goes_on = heartbeat.beat_once(node, starting=True)
     close_old_connections()
     return goes_on
