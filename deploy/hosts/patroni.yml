@@ -6,7 +6,9 @@ restapi:
   connect_address: "${ADDRESS}:8008"
   authentication: {username: patroni, password: "${CLUSTER_PASSWORD}"}
 # Each Patroni asks only the etcd of its own machine, so a silent one delays nobody.
-etcd3: {host: "127.0.0.1:2379", use_proxies: true}
+# Keep `etcd`, which is version 2 of its API. With `etcd3`, Debian 12's Patroni 3.0.2 lets a primary that returns from
+# a cut overwrite the key of its successor. All writes since the failover are then lost.
+etcd: {host: "127.0.0.1:2379", use_proxies: true}
 bootstrap:
   initdb: [{encoding: UTF8}, data-checksums]
   dcs:

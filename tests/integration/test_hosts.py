@@ -221,6 +221,9 @@ def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
             answer = site.once(f"{DEPLOYMENT}/new", Ensemble=task, Name=f"task-{next(numbers)}")
             acknowledged[answer["EnsembleID"]] = time.monotonic()
 
+    def stored():
+        return {key for (key,) in site.rows("SELECT id FROM deployments_deployment")}
+
     def lose(host, how):
         others = [other for other in site.hosts if other is not host]
 
@@ -236,6 +239,7 @@ def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
         back_at = time.monotonic()
         wait_for(lambda: max(acknowledged.values(), default=0) > back_at, timeout_s=60, what="a deployment")
         site.mend()
+        assert set(acknowledged) - stored() == set()
         assert [now for now, then in zip(running(), before, strict=True) if then] == list(
             filter(None, before)
         )
