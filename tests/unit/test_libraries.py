@@ -13,6 +13,7 @@ import pytest
 
 from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import ROOMS
+from tests.support.wheel import locked_versions
 
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.
@@ -49,3 +50,10 @@ def test_only_the_listed_files_use_private_names_of_a_base_class() -> None:
                 if shared := of_libraries(getattr(module, node.name)).intersection(used):
                     found[str(path)] = shared
     assert found.keys() == EXCEPTIONS, found
+
+
+def test_the_lock_files_agree_on_every_version():
+    locks = [locked_versions(path.name) for path in ROOT.glob("requirements*.txt")]
+    pins = {pin for lock in locks for pin in lock.items()}
+    assert len(locks) > 2
+    assert sorted(name for name, _ in pins) == sorted({name for name, _ in pins})
