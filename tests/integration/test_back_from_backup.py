@@ -47,7 +47,7 @@ volumes: {{kept: {{name: {kept}}}}}
 
 @pytest.fixture
 def bed() -> Iterator[Bed]:
-    """A site with two workers that have the image. Nobody has onboarded a machine."""
+    """A site with two workers that have the image, and that nobody has onboarded."""
     for what in ("docker", "postgres", "restic"):
         require(what)
     with pytest.MonkeyPatch.context() as patch:
@@ -98,6 +98,7 @@ def test_postgresql_comes_back_from_its_backup_and_the_lost_volumes_are_kept(
         return [(row["node"], row["health"]) for row in rows] == [(machine.name, "healthy")]
 
     site.ask("/dms/backup/set", Address=str(tmp_path / "repository"), Schedule="")
+    site.ask("/dms/node/onboarding/offboard")  # its engine lacks the image
     onboard(first)
     file.write_text(COMPOSE)
     assert "no backup schedule" in str(site.json("plan", "-f", str(file))["warnings"])
