@@ -60,7 +60,12 @@ class Channel:
         self.due_at = 0.0 if serves else time.monotonic() + NUMBERS.elsewhere_answer_s
         self._closed, self._looked_at, self._abandoned = False, 0.0, False
         with _redis_faults():
-            client().set(self.presence, b"1", ex=LAPSE_S)
+            try:
+                client().set(self.presence, b"1", ex=LAPSE_S)
+            except redis.ConnectionError:
+                # A cut has ended the idle connections. Only this command is safe to repeat, so all of them go now.
+                client().connection_pool.disconnect(inuse_connections=False)
+                client().set(self.presence, b"1", ex=LAPSE_S)
         _RENEWAL.add(self)
 
     def send(self, message: bytes | str) -> None:
