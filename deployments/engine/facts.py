@@ -220,7 +220,8 @@ class Facts:
         """
         if (update := self.update) is None:
             kept = (one for one in self.current.values() if self.outdated(one) and one.up and not one.retired)
-            return frozenset() if self.launching else frozenset(one.name for one in kept)
+            # Without `running_at`, an update has just ended, or tasks that have completed are to run again.
+            return frozenset(one.name for one in kept if self.running_at or (one.live and not self.launching))
         if not self.pausing:
             return frozenset()
         first = (
