@@ -34,6 +34,8 @@ RULES: list[Rule] = [
         most=NUMBERS.backup_runs_kept,
     ),
     Stays(model="node.NetworkHost", why="one for the site"),
+    Stays(model="node.Leadership", why="one for a site with several hosts"),
+    Stays(model="node.Host", why="one for each host, until it leaves the site"),
     Stays(model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"),
     Stays(model="node.FirewallRule", why="one for each node and each site, until somebody withdraws it"),
     Stays(model="node.Allowance", why="one for each allowance and each holder, until somebody withdraws it"),

@@ -35,6 +35,8 @@ NOT_RECORDED = {
         "storedfile",
         "delivery",
         "foreigncontainer",
+        "host",
+        "leadership",
         "networkhost",
         "nodeevent",
         "notice",
