@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import time
+from pathlib import Path
 from typing import Final, TypedDict
 
 from capabilities.key.rules import keystore
@@ -63,6 +65,7 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
     keystore.write(site_file, keystore.seal("dms", site_key, passphrase, cost))
     for name in kit["files"].keys() & FILES:
+        _set_aside(home.path(name), kit["files"][name])
         keystore.replace(home.path(name), kit["files"][name])
     address = own_address(site.database_url)
     shown = f"[{address}]" if ":" in address else address
@@ -74,6 +77,12 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     membership.write(
         home, Membership(own_key.public.peer_id(), address, kit["bind"] or address, kit["port"], settings)
     )
+
+
+def _set_aside(path: Path, new_text: str) -> None:
+    """Keep a secret that is about to be replaced. The home may be that of another site, whose rows need it."""
+    if path.exists() and path.read_text() != new_text:
+        path.rename(path.with_name(f"{path.name}.before-{time.time_ns()}"))
 
 
 def own_address(database_url: str) -> str:
