@@ -39,7 +39,8 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
         if before.retired or not unsettled.isdisjoint(_awaited(facts, spec)):
             continue
         if before is not one:
-            if before.active and 0 < facts.policy(one.name).parallelism <= busy[spec.service]:
+            under_way = busy[spec.service] + _abandoned_beside(facts, one)
+            if before.active and 0 < facts.policy(one.name).parallelism <= under_way:
                 continue
             busy[spec.service] += 1
         found.append(one)
@@ -59,6 +60,19 @@ def copying(facts: Facts) -> bool:
 def _rested(facts: Facts, one: Instance, now: datetime) -> bool:
     """Say whether the next copy of its service may follow an instance."""
     return one.current and passed(facts, one, now, facts.policy(one.name).delay_s)
+
+
+def _abandoned_beside(facts: Facts, new: Instance) -> int:
+    """Count the successors of a service that the update has given up, and that still run on the machine of `new`.
+
+    Those on other machines do not count, because a lost machine may never confirm their end.
+    """
+    if (update := facts.update) is None:
+        return 0
+    later = (one for one in facts.in_phase(Phase.RETIRING) if one.round > update.round)
+    beside = (one for one in later if one.machine.id == new.machine.id and not facts.outdated(one))
+    service = facts.version[new.name].spec.service
+    return sum(facts.version[one.name].spec.service == service for one in beside)
 
 
 def _unproven(facts: Facts) -> set[str]:

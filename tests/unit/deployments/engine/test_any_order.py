@@ -613,3 +613,20 @@ def test_a_failed_way_back_keeps_working_copies_of_a_deployment_that_was_started
     state.stop_start_or_restart_an_allocation(name="api-3", pause_s=45.0, stop=False)
     state.stop_start_or_restart_an_allocation(name="mail", pause_s=5.0, stop=True)
     state.teardown()
+
+
+def test_the_next_copy_waits_for_the_end_of_a_successor_that_was_given_up() -> None:
+    state, mild = AmidMoves(), Weather(0.1, 0.2, 0.3)
+    state.submit(0, False, {"memory", "post", "pool"}, None, set(), {"post": 1}, COPIES, mild, 5.0)
+    for _ in range(9):
+        state.mend_everything_and_wait()
+    state.change_the_weather(pause_s=5.0, weather=Weather())
+    for _ in range(3):
+        state.mend_everything_and_wait()
+    state.apply_a_version({"db", "migrate", "web"}, (), Flaw.TOO_LARGE, policy=None, canary=0, pause_s=5.0)
+    state.apply_a_version(set(NODES), (), None, policy=None, canary=0, pause_s=5.0)
+    state.change_the_weather(pause_s=5.0, weather=mild)
+    state.give_notice(which=0, pause_s=0.1)
+    state.stop_start_or_restart_an_allocation("api-1", stop=True, pause_s=5.0)
+    state.the_promises_of_updates_hold()
+    state.teardown()
