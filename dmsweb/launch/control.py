@@ -214,3 +214,9 @@ def remembered_port(home: Home) -> int | None:
     """Return the port of the last start."""
     port = table.read_json(home.path("run", "last.json")).get("port")
     return int(port) if port else None
+
+
+def forget_port(home: Home) -> None:
+    """Forget the port of a host that has left its site."""
+    path = home.path("run", "last.json")
+    table.write_json(path, table.read_json(path) | {"port": 0})

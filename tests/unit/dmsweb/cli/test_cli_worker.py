@@ -1,7 +1,8 @@
-"""`./dms worker` in front: what it says when the worker ends."""
+"""`./dms worker` in front: which homes it refuses, and what it says when the worker ends."""
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +11,9 @@ import pytest
 
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.launch.worker import _stay
+from dmsweb.cli.main import run
 from dmsweb.home import Home
+from dmsweb.launch import control, shared
 from dmsweb.launch.control import Start
 
 
@@ -24,3 +27,20 @@ def test_a_worker_that_ends_adds_no_document(
     out, err = capsys.readouterr()
     assert (left, out) == (min(code, 1), "")
     assert said in err
+
+
+@pytest.mark.parametrize(("past", "refused"), [("site", True), ("joined", False), ("left", False)])
+def test_the_home_of_a_stopped_site_on_postgresql_joins_no_other(
+    tmp_path, monkeypatch, capsys, past, refused
+):
+    (home := Home(tmp_path)).create()
+    monkeypatch.setenv("DMS_HOME", str(tmp_path))
+    home.path("run", "last.json").write_text('{"port": 8765}')
+    if past == "joined":
+        shared.keep(home, shared.Shared("postgresql://127.0.0.1/dms", ""))
+    elif past == "left":
+        control.forget_port(home)
+    assert run(["worker", "--join", "no-link", "--json"]) == 1
+    assert json.loads(capsys.readouterr().out)["type"].endswith(
+        "home_in_use" if refused else "bad_invitation"
+    )
