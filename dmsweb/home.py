@@ -113,6 +113,10 @@ class Home:
             write_private(path, text)
             return path.read_text().strip()
 
+    def passphrase(self) -> str:
+        """Return the keystore's passphrase: DMS_PASSPHRASE, or a random one that the home keeps."""
+        return os.environ.get("DMS_PASSPHRASE") or self.secret("passphrase")
+
 
 def _narrow(path: Path) -> None:
     """Remove the access of others to a file or folder.

@@ -44,7 +44,7 @@ def key_path(name: str = KEY_NAME) -> Path:
 
 def passphrase() -> str:
     """Return the keystore's passphrase: DMS_PASSPHRASE, or the one that was created at the first start."""
-    text: str = os.environ.get("DMS_PASSPHRASE") or settings.DMS_HOME.secret("passphrase")
+    text: str = settings.DMS_HOME.passphrase()
     return text
 
 

@@ -117,12 +117,12 @@ def new(session: Session, name: str, key_name: str) -> None:
     from capabilities.key.rules import keystore
     from capabilities.key.rules.keys import PrivateKey
     from capabilities.key.rules.wallet_accounts import is_ledger_context
-    from dmsweb.cli.rights.key import key_path, passphrase_of
+    from dmsweb.cli.rights.key import key_path
 
     new_name_check(name, key_name)
     wanted = key_name or name
     if not is_ledger_context(wanted) and not (path := key_path(session, wanted)).exists():
-        keystore.write(path, keystore.seal(wanted, PrivateKey.generate(), passphrase_of(session)))
+        keystore.write(path, keystore.seal(wanted, PrivateKey.generate(), session.home.passphrase()))
     made = context_new(name, key_name)
     note("/dms/cap/new", {"Context": made.name, "DID": made.did})
     session.show({"name": made.name, "did": made.did}, made.did)

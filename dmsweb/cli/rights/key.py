@@ -94,7 +94,7 @@ def delete(session: Session, name: str, yes: bool) -> None:
     _spare_node(session, name)
     if not yes:
         _confirm(f"delete the key {name}? It cannot be restored", "--yes")
-    keystore.delete(path, passphrase_of(session))
+    keystore.delete(path, session.home.passphrase())
     agent.lock(session.home.socket)
     session.show({"name": name, "deleted": True}, f"deleted {name}")
 
@@ -124,7 +124,7 @@ def key_path(session: Session, name: str) -> Path:
 
 def signer_of(session: Session, name: str) -> Signer:
     """Return a signer for the key `name` of the keystore: the running site signs, or the key is unlocked here."""
-    path, passphrase = key_path(session, name), passphrase_of(session)
+    path, passphrase = key_path(session, name), session.home.passphrase()
     if name == keystore.USER and not path.exists():
         keystore.read_or_make(path, passphrase)
     return agent.signer(session.home.socket, path, passphrase)
@@ -149,7 +149,7 @@ def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None
         _confirm(f"replace the key {name}? The old one cannot be restored", "--force")
     session.home.create()
     replaced = path.exists()
-    keystore.write(path, keystore.seal(name, secret, passphrase_of(session)))
+    keystore.write(path, keystore.seal(name, secret, session.home.passphrase()))
     if replaced:
         agent.lock(session.home.socket)
     public = secret.public
@@ -163,11 +163,6 @@ def _spare_node(session: Session, name: str) -> None:
         raise Refusal(
             "key_in_use", f"{name} is the key of the running site", hint=f"stop the site with {DMS} down"
         )
-
-
-def passphrase_of(session: Session) -> str:
-    """Return DMS_PASSPHRASE, or else the passphrase in the site's folder, which is created if missing."""
-    return os.environ.get("DMS_PASSPHRASE") or session.home.secret("passphrase")
 
 
 def _confirm(question: str, option: str) -> None:

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from typing import Final, TypedDict
 
+from capabilities.key import custody
 from capabilities.key.rules import keystore
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.env import env_text
@@ -56,14 +57,13 @@ def kit_pack(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> 
 
 def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     """Make `home` that of a host. The key that a worker node has there stays the key of its node."""
-    given = os.environ.get("DMS_PASSPHRASE")
-    passphrase, cost = given or home.secret("passphrase"), 0 if given else keystore.RANDOM_N
-    site_file, own_file = home.path("key", "dms.json"), home.path("secrets", "node-key.json")
+    passphrase, cost = home.passphrase(), custody.sealing_cost()
+    site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
     own_key = keystore.read_or_make(own_file, passphrase, cost)
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
-    keystore.write(site_file, keystore.seal("dms", site_key, passphrase, cost))
+    keystore.write(site_file, keystore.seal(custody.KEY_NAME, site_key, passphrase, cost))
     for name in kit["files"].keys() & FILES:
         _set_aside(home.path(name), kit["files"][name])
         keystore.replace(home.path(name), kit["files"][name])
@@ -80,7 +80,7 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
 
 
 def _set_aside(path: Path, new_text: str) -> None:
-    """Keep a secret that is about to be replaced. The home may be that of another site, whose rows need it."""
+    """Keep a secret that is about to be replaced. A site that ran without a supervisor may have rows that need it."""
     if path.exists() and path.read_text() != new_text:
         path.rename(path.with_name(f"{path.name}.before-{time.time_ns()}"))
 

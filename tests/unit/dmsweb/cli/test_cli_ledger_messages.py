@@ -18,7 +18,7 @@ from capabilities.services import root_add
 from capabilities.token.rules.tokens import Token, issue
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import signed_envelope
-from dmsweb.cli.rights.key import key_path, passphrase_of
+from dmsweb.cli.rights.key import key_path
 from dmsweb.cli.rights.key_ledger import ledger_of
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
@@ -87,7 +87,7 @@ def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) 
     key = PrivateKey.generate()
     root_add(did_of(key.public))
     path = key_path(session, "carol")
-    keystore.write(path, keystore.seal("carol", key, passphrase_of(session)))
+    keystore.write(path, keystore.seal("carol", key, session.home.passphrase()))
     try:
         envelope = asked(session, name="carol")
     finally:
