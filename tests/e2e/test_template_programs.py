@@ -95,7 +95,7 @@ def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor) -> N
     tab = opened(window, made, "main", ".monaco-workbench")
     notes = tab.get_by_role("treeitem", name="notes.txt")
     notes.dblclick(timeout=PATIENCE_MS)
-    expect(tab.locator(".monaco-editor .view-lines")).to_have_text("from the terminal", timeout=PATIENCE_MS)
+    expect(tab.locator(".editor-instance .view-lines")).to_have_text("from the terminal", timeout=PATIENCE_MS)
     tab.close()
     shut_down(site, made)
 
