@@ -12,6 +12,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.answers import NEVER_HTTP
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.port.forward import OPEN, Target, ports, serve
@@ -53,7 +54,10 @@ def port_meant(session: Session, deployment: str, words: tuple[str, ...]) -> tup
     if len(words) > 2:
         raise click.UsageError("give DEPLOYMENT, maybe ALLOCATION, and maybe PORT")
     named = words[0] if words and not words[0].isdecimal() else ""
-    return named, ports(words[-1])[1] if words and words[-1] != named else _port(session, deployment, named)
+    if words and words[-1] != named:
+        return named, ports(words[-1])[1]
+    service, port = _web_port(session, deployment, named)
+    return named or service, port
 
 
 def _show(session: Session, address: str, *, browser: bool, until: str = "") -> None:
@@ -65,8 +69,8 @@ def _show(session: Session, address: str, *, browser: bool, until: str = "") -> 
         session.output.log(f"open it in a browser, with your login; for curl: {DMS} service-token new NAME")
 
 
-def _port(session: Session, deployment: str, allocation: str) -> int:
-    """Return the only port that the allocation names. Raises Refusal if there are several or none."""
+def _web_port(session: Session, deployment: str, allocation: str) -> tuple[str, int]:
+    """Return the only service and port that may speak HTTP. Raises Refusal if there are several or none."""
     rows = session.call(INFO, {"ID": deployment})["Allocations"]
     services = [(row.get("service") or row["name"].partition(".")[2], row) for row in rows]
     chosen = [
@@ -75,8 +79,9 @@ def _port(session: Session, deployment: str, allocation: str) -> int:
         if not allocation or allocation.rpartition(".")[2] in (service, row["name"].partition(".")[2])
     ]
     found = list(dict.fromkeys((service, port) for service, row in chosen for port in row["exposed"]))
-    if len(found) == 1 and (allocation or len(dict(services)) == 1):
-        return found[0][1]
+    found = [(service, port) for service, port in found if port not in NEVER_HTTP] or found
+    if len(found) == 1:
+        return found[0]
     if not found:
         raise Refusal(
             "no_port", f"neither the image nor the ensemble of {deployment} names a port", hint="give PORT"

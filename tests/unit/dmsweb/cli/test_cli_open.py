@@ -1,0 +1,29 @@
+"""Which port `open`, `publish` and `service-token new` mean when the command names none."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.port.open import port_meant
+
+
+def site_with(**exposed):
+    rows = [{"name": f"shop.{name}", "service": name, "exposed": ports} for name, ports in exposed.items()]
+    return SimpleNamespace(call=lambda *_: {"Allocations": rows})
+
+
+def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
+    assert port_meant(site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", ()) == ("web", 8080)
+
+
+def test_an_allocation_that_is_named_keeps_its_only_port():
+    assert port_meant(site_with(db=[5432], web=[8080]), "shop", ("db",)) == ("db", 5432)
+
+
+def test_two_web_servers_need_a_choice():
+    with pytest.raises(Refusal) as refused:
+        port_meant(site_with(db=[5432], web=[8080], admin=[80]), "shop", ())
+    assert refused.value.hint.endswith("web 8080, admin 80")
