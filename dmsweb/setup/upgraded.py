@@ -30,7 +30,7 @@ FIRST: Final = "0001_initial"
 LACKED: Final = {
     "0.1": "0018_manifest_from_rows",
     "0.2": "0036_person_of_a_job",
-    "0.3": "0068_hook_workflow_and_version_restores",
+    "0.3": "0068_release_0_4",
 }
 SUPPLIES: Final = (
     "DMS_OPEN_CONNECTIONS_MAX",
