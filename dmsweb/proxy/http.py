@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
@@ -22,6 +23,28 @@ Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 Watch = AbstractAsyncContextManager[None]
 CLEAR_S = 1.0
+READ_AHEAD_BYTES = 1 << 20
+
+
+class Client:
+    """The messages of a client. The server says that it has left only to somebody who has read all before that."""
+
+    def __init__(self, receive: Receive) -> None:
+        self._receive, self._ahead = receive, deque[Message]()
+
+    async def receive(self) -> Message:
+        """Return the next message."""
+        return self._ahead.popleft() if self._ahead else await self._receive()
+
+    async def left(self) -> None:
+        """Return when the client has left. Behind a large body, that stays unknown."""
+        size = 0
+        while size < READ_AHEAD_BYTES:
+            self._ahead.append(message := await self._receive())
+            if message["type"] == "http.disconnect":
+                return
+            size += len(message.get("body", b""))
+        await asyncio.Event().wait()
 
 
 class Pool:
@@ -101,7 +124,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
         headers = [*headers, (b"transfer-encoding", b"chunked")]
     # Only such a request may be sent twice, which it has to be if its kept connection turns out to be closed.
     repeatable, reuse = scope["method"] in SAFE and not has_body, True
-    path, port = target_of(scope), way.port
+    path, port, client = target_of(scope), way.port, Client(receive)
 
     async def connected(copy: Copy) -> tuple[Copy, ServiceConnection, bool]:
         # A new way to another machine needs TLS and a WebSocket. Servers keep one open that they have just used.
@@ -113,13 +136,13 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
         return copy, made, False
 
     while True:
-        copy, connection, reused = await way.open(connected)
+        copy, connection, reused = await way.open(connected, client.left)
         sending: asyncio.Task[None] | None = None
         whole = False
         try:
             try:
                 connection.send_head(scope["method"], path, headers)
-                sending = asyncio.ensure_future(_send_body(connection, receive, given, has_body))
+                sending = asyncio.ensure_future(_send_body(connection, client.receive, given, has_body))
                 status, found = await connection.head()
             except OSError as fault:
                 reuse, waits = False, sending is None or not sending.done()

@@ -18,7 +18,7 @@ from deployments.access.open.routes import Copy
 from deployments.outside import Unopened
 from dmsweb.proxy.http import Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
-from dmsweb.proxy.rules.headers import Headers, to_browser
+from dmsweb.proxy.rules.headers import SERVICE_TOKEN, Headers, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
 from workers.streams.connection.copies import Way, connect_to
 
@@ -76,11 +76,13 @@ async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> Clien
         parse_uri(f"ws://{given[b'host'].decode('latin-1')}"), path=target_of(scope).decode("latin-1")
     )
 
+    offered = [name for name in scope["subprotocols"] if not SERVICE_TOKEN.search(name.encode())]
+
     async def connected(copy: Copy) -> ClientConnection:
         protocol = ClientProtocol(
             uri,
             origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
-            subprotocols=[Subprotocol(name) for name in scope["subprotocols"]] or None,
+            subprotocols=[Subprotocol(name) for name in offered] or None,
             max_size=NUMBERS.visit_message_max_bytes,
         )
         _, made = await connect_to(

@@ -66,7 +66,8 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
 
     def succeeds(old: Deployment) -> bool:
-        return replaces or (old.completed_at > lately if old.completed_at else old.stopping)
+        has_ended = old.completed_at > lately if old.completed_at else old.stopping
+        return replaces or (has_ended and not old.sleeping)
 
     tokens = ServiceToken.objects.filter(
         address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now

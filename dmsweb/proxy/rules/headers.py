@@ -85,14 +85,13 @@ def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "
     Some clients repeat their key in a header of their own. So each one with a service token or this `api_token` goes.
     """
     dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", TOKEN}
-    kept = [
-        (name, value)
-        for name, value in headers
-        if name not in dropped
-        and not SERVICE_TOKEN.search(value)
-        and not (api_token and api_token.encode() in value)
-    ]
-    if own := b"; ".join(text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name)):
+
+    def has_token(value: bytes) -> bool:
+        return bool(SERVICE_TOKEN.search(value) or (api_token and api_token.encode() in value))
+
+    kept = [(name, value) for name, value in headers if name not in dropped and not has_token(value)]
+    cookies = (text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name))
+    if own := b"; ".join(text for text in cookies if not has_token(text)):
         kept.append((b"cookie", own))
     host = next((value for name, value in headers if name == b"host"), b"")
     return [

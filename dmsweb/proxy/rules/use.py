@@ -51,9 +51,12 @@ def sender_of(method: str, path: str, headers: Headers, *, from_page: bool, repe
     if method not in SAFE:
         return Sender.POLL if repeated and method == "PUT" else Sender.PROGRAM
     wants_page = b"text/html" in given.get(b"accept", b"") and given.get(b"sec-fetch-dest") != b"empty"
-    if (wants_page and service_token(headers) is None) or WAITING in given:
+    # Some monitors ask for HTML, too. Only a browser that opens a page sends one of these headers.
+    is_opened = given.get(b"sec-fetch-dest") == b"document" or b"upgrade-insecure-requests" in given
+    is_check = CHECK.fullmatch(path) and not is_opened
+    if (wants_page and not is_check and service_token(headers) is None) or WAITING in given:
         return Sender.PERSON
-    if repeated or CHECK.fullmatch(path):
+    if repeated or is_check:
         return Sender.POLL
     return Sender.TAB if from_page else Sender.PROGRAM
 

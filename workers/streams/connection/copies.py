@@ -11,8 +11,8 @@ import hashlib
 import secrets
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -26,6 +26,7 @@ from workers.streams.connection.source import Connected, Factory
 from workers.streams.connection.threads import in_thread
 
 T = TypeVar("T")
+Left = Callable[[], Awaitable[None]]
 UPDATING: Final = "being_updated"
 AGAIN_S: Final = 0.1
 QUEUED_AGAIN_S: Final = 1.0
@@ -106,8 +107,11 @@ class Way:
         self._repeated = False
         self._began = time.monotonic()
 
-    async def open(self, connect: Callable[[Copy], Awaitable[T]]) -> T:
-        """Return what `connect` makes of the first copy that answers. Raise Unopened or Refusal if none does."""
+    async def open(self, connect: Callable[[Copy], Awaitable[T]], left: Left | None = None) -> T:
+        """Return what `connect` makes of the first copy that answers. Raise Unopened or Refusal if none does.
+
+        `left` returns when the visitor has gone, who then is held no longer.
+        """
         age_s = NUMBERS.visit_route_s
         while (made := await self._any(connect, age_s)) is None:
             failed_at = time.monotonic()
@@ -116,7 +120,7 @@ class Way:
                 continue
             if not self.route.changing:
                 raise self._fault or self.route.refusal()
-            if (made := await self._hold(connect, failed_at)) is not None:
+            if (made := await self._hold(connect, failed_at, left)) is not None:
                 break
         return made
 
@@ -126,7 +130,9 @@ class Way:
             self.port.in_flight -= Counter([self._counted])
             self._counted = ""
 
-    async def _hold(self, connect: Callable[[Copy], Awaitable[T]], since: float) -> T | None:
+    async def _hold(
+        self, connect: Callable[[Copy], Awaitable[T]], since: float, left: Left | None
+    ) -> T | None:
         """Wait as `_awaited` does. Raise Unopened when the time for that is over, or too many wait."""
         port, route = self.port, self.route
         if route.asleep and not self._waker:
@@ -137,7 +143,7 @@ class Way:
             port.waiting += 1
             try:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(left_s), port.turn:
+                    async with _patience(left_s, left), port.turn:
                         return await self._awaited(connect, since)
             finally:
                 port.waiting -= 1
@@ -206,3 +212,21 @@ async def connect_to(instance: str, port: int, factory: Factory, host: str = "")
     if OUTSIDE.connections is None:
         raise Unopened("open_unavailable", "this process cannot connect to allocations")
     return await OUTSIDE.connections.open(instance, port, factory, host)
+
+
+@asynccontextmanager
+async def _patience(seconds: float, left: Left | None) -> AsyncIterator[None]:
+    """Raise TimeoutError after some seconds, or as soon as `left` returns."""
+
+    async def watch() -> None:
+        if left is not None:
+            await left()
+            if not timeout.expired():
+                timeout.reschedule(0)
+
+    async with asyncio.timeout(seconds) as timeout:
+        watching = asyncio.ensure_future(watch())
+        try:
+            yield
+        finally:
+            watching.cancel()

@@ -85,3 +85,8 @@ def test_browsers_without_fetch_metadata_name_the_origin() -> None:
 @pytest.mark.parametrize("path", ["//evil.example", "/\\evil.example", "https://evil.example", "", "/a\nb"])
 def test_nobody_is_led_to_another_host(path: str) -> None:
     assert location("http://a.localhost", path) in ("/", f"http://a.localhost{path}")
+
+
+def test_a_service_token_in_a_cookie_does_not_reach_the_service():
+    sent = [(b"cookie", b"theme=dark; key=dms_" + b"0" * 64)]
+    assert dict(to_service(sent, client="192.0.2.7", scheme="http"))[b"cookie"] == b"theme=dark"

@@ -6,18 +6,20 @@ import asyncio
 from collections import Counter
 from dataclasses import replace
 
+import httpx
 import pytest
 from django.db.backends.utils import CursorWrapper
 from django.utils import timezone
 
 from deployments.access.open.traffic import last_uses, traffic_of
-from deployments.models import Allocation, Deployment, TrafficHour
+from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
 from dmsweb.proxy import front, meter, metering
 from dmsweb.proxy.rules.use import Polls
 from node.actors.invocation import invoke
+from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import played, service
-from tests.unit.dmsweb.proxy.test_visits_of_copies import do, shop, visitor
+from tests.unit.deployments.updating import played, service, tree
+from tests.unit.dmsweb.proxy.test_visits_of_copies import application, do, shop, visitor
 from workers.streams.connection import copies
 
 __all__ = ["shop"]
@@ -71,6 +73,36 @@ async def test_programs_are_held_up_to_a_number_and_then_answered(sleeper, monke
     assert await sleeper.row.events.filter(text="a visitor woke it").acount() == 1
 
 
+async def test_a_program_that_has_left_is_held_no_longer(sleeper):
+    gone = asyncio.Event()
+    messages = [{"type": "http.request", "body": b""}]
+
+    async def receive():
+        if messages:
+            return messages.pop()
+        await gone.wait()
+        return {"type": "http.disconnect"}
+
+    async def leaving(scope, _, send):
+        await application(scope, receive, send)
+
+    program = httpx.AsyncClient(transport=httpx.ASGITransport(leaving), base_url="http://shop.localhost")
+    asking = asyncio.create_task(program.post("/"))
+    await until(is_woken)
+    gone.set()
+    assert (await asyncio.wait_for(asking, 30)).status_code == 503
+    assert not sleeper.heard
+
+
+async def test_a_namesake_takes_neither_tokens_nor_publication_of_a_sleeper(sleeper):
+    await private(sleeper)
+    await do(sleeper.ask, verb="publish", EnsembleID="shop", Port=80, Access="everybody")
+    given = tree(web=service()) | {"metadata": {"name": "shop"}}
+    namesake = await do(lambda: world.submit(sleeper.people.node, sleeper.row.owner, given))
+    for model in (ServiceToken, WebAddress):
+        assert not await model.objects.filter(deployment=namesake).aexists()
+
+
 async def test_a_copy_that_still_loads_gets_no_request_and_the_wait_has_an_end(sleeper, monkeypatch):
     await do(sleeper.ask, verb="start", ID="shop")
     await do(played, row=sleeper.row)
@@ -88,7 +120,7 @@ async def test_a_browser_gets_a_page_with_the_progress(sleeper):
 
 
 async def test_polls_health_checks_and_strangers_wake_nothing(sleeper):
-    for path, headers in (("/api/kernels", TAB), ("/health", {})):
+    for path, headers in (("/api/kernels", TAB), ("/health", {}), ("/health", {"accept": "text/html"})):
         assert "sleeps" in (await visitor().get(path, headers=headers)).text
     await private(sleeper)
     front.GATE._kept.clear()
