@@ -195,6 +195,7 @@ class Requested:
     before the deployments that wait in a provider's queue. `claimant`: for whom this site's nodes seek room; it is not
     part of the message. Nor are `kept_ports`: the node, ensemble node and port for each that its instances keep.
     `outdated` has the member `Outdated` for each other site with instances that give way.
+    `beside_others`: the ensemble has further nodes, which have their places; it is not part of the message either.
     """
 
     nodes: tuple[RequestedNode, ...]
@@ -204,6 +205,7 @@ class Requested:
     claimant: Claimant = ANYBODY
     kept_ports: frozenset[tuple[UUID, str, int]] = frozenset()
     outdated: Mapping[str, OutdatedThere] = field(default_factory=dict)
+    beside_others: bool = field(default=False, compare=False)
 
     @classmethod
     def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
@@ -217,6 +219,7 @@ class Requested:
             frozenset(ensemble.exclude_peers),
             price_of(ensemble.metadata),
             lasts_s(ensemble),
+            beside_others=len(nodes) < len(ensemble.nodes),
         )
 
     def for_standby(self, taken: Iterable[str]) -> Requested:

@@ -1,7 +1,7 @@
 """The nodes of this site that answer a bid request.
 
 In a small site all do, so that the best wins and every refusal is on record. In a large one that would cost each task
-hundreds of queries and signatures. There the nodes with the most free cores answer first, until a few have bid.
+hundreds of queries and signatures. There the least busy nodes answer first, until a few have bid.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ def bids_enough(requested: Requested, first: Sequence[Node]) -> int | None:
     """
     if len(first) <= NUMBERS.bid_all_nodes_max or len(requested.nodes) != 1:
         return None
-    return 1 if requested.nodes[0].peer else NUMBERS.bid_offers_enough
+    if requested.nodes[0].peer:
+        return 1
+    return None if requested.beside_others else NUMBERS.bid_offers_enough
 
 
 def answering(requested: Requested, first: Sequence[Node]) -> Iterator[Node]:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, Deployment
+from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.services.shortlist import bids_enough
+from deployments.spec.ensemble.parse import parse
 from node.models import Node, Onboarding
 from tests.unit.deployments import world
 
@@ -52,3 +57,10 @@ def test_the_only_node_that_is_large_enough_gets_it_although_it_is_the_busiest(n
 def test_without_a_place_every_node_has_said_why(nodes: list[Node]) -> None:
     assert not placed(nodes, cores=6).allocations.exists()
     assert Bid.objects.filter(request__round=1, verdict=Bid.Verdict.REFUSED).count() == COUNT
+
+
+def test_all_nodes_are_asked_for_an_ensemble_node_whose_neighbours_have_their_places(nodes):
+    tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
+    tree["nodes"] = {name: {"allocations": [name]} for name in ("one", "two")}
+    ensemble = parse(json.dumps(tree)).ensemble
+    assert bids_enough(Requested.of(ensemble, ["two"]), nodes) is None
