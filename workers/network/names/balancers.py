@@ -54,7 +54,7 @@ class Balancers:
         )
 
     def _shape(self, balancer: Balancer) -> str:
-        return hashlib.sha256(repr((replace(balancer, targets=()), self._bind_address)).encode()).hexdigest()
+        return shape_of(balancer, self._bind_address)
 
     def create(self, bridge: Bridge, balancer: Balancer) -> None:
         """Start a load balancer that leads nowhere yet."""
@@ -105,3 +105,11 @@ class Balancers:
         self._pointed.pop(container, None)
         with suppress(NotFound):
             self._engine.client().remove_container(container, force=True)
+
+
+def shape_of(balancer: Balancer, bind_address: str) -> str:
+    """Return the label by which a running load balancer is known to fit. Another text would replace them all."""
+    text = repr((replace(balancer, targets=()), bind_address))
+    return hashlib.sha256(
+        text.replace("Balancer(", "Front(", 1).encode()
+    ).hexdigest()  # its name in release 0.3
