@@ -44,7 +44,10 @@ def allocation_start(key: str) -> None:
 
 
 def allocation_stop(key: str) -> None:
-    _once(Allocation.objects.get(pk=key).node_id, lambda one: one.key == key and one.wish is Wish.STOP).sync()
+    _once(
+        Allocation.objects.get(pk=key).node_id,
+        lambda one: one.key == key and one.wish in (Wish.STOP, Wish.DRAIN),
+    ).sync()
 
 
 def collect(execution_id: str) -> None:

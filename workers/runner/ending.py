@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
+from deployments.lifecycle.allocation.services.assignments import to_be_killed
 from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules.states import Desired
@@ -65,8 +66,12 @@ def stop(job: Job) -> Steps:
             job.wait(f"waiting: {error.detail}")
             return
         execution = Execution(allocation.execution_id, allocation.pk, allocation.deployment_id, State.GONE)
-    ending = Ending(Cause.STOPPED, execution.detail, execution.exit_code, execution.ended_at)
+    # It had done its work before the stop came, and a successor must not repeat that. A hook may have ended it, though.
+    completed = execution.cause is Cause.COMPLETED and not allocation.workload.pre_stop
+    cause = Cause.COMPLETED if completed else Cause.STOPPED
+    ending = Ending(cause, execution.detail, execution.exit_code, execution.ended_at)
     if execution.exit_code == KILLED_EXIT_CODE:
+        grace_s = 0 if to_be_killed().filter(pk=allocation.pk).exists() else grace_s
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )

@@ -23,6 +23,7 @@ class Verb(StrEnum):
     START = "start"
     SETTLE = "settle"  # find out which instances of its deployment are up
     STOP = "stop"
+    DRAIN = "drain"  # let it finish its connections, and then stop it
     COLLECT = "collect"  # store the end of an execution, and remove it
 
 
@@ -31,13 +32,15 @@ VERBS: Final = {
     Wish.START: Verb.START,
     Wish.RUN: Verb.SETTLE,
     Wish.STOP: Verb.STOP,
+    Wish.DRAIN: Verb.DRAIN,
 }
-# Verbs that share threads. A hanging pull therefore never delays a stop.
+# Verbs that share threads. Neither a hanging pull nor a `drain_period` of an hour therefore delays a stop.
 LANES: Final = {
     Verb.PREPARE: Verb.START,
     Verb.START: Verb.START,
     Verb.SETTLE: Verb.SETTLE,
     Verb.STOP: Verb.STOP,
+    Verb.DRAIN: Verb.DRAIN,
     Verb.COLLECT: Verb.STOP,
 }
 

@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import drain_complete, resources_freed
+from deployments.lifecycle.allocation.services.assignments import to_be_killed
 from deployments.lifecycle.allocation.services.idle import idle_gpus
 from deployments.lifecycle.allocation.services.kept import containers_kept, kept_of
 from deployments.lifecycle.allocation.services.lifecycle import with_all
@@ -69,6 +70,9 @@ def take_up(node: Node, runner: Runner) -> None:
             overdue_stop(orchestrator, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):
         _end_overdue(node)
+    if not runner.is_idle:
+        with guarded("hurrying the stops on", node.name):
+            _end_hurried(node)
     if orchestrator:
         _deployments_take_up(orchestrator, runner)
     if orchestrator != node:
@@ -96,6 +100,16 @@ def _deployments_take_up(orchestrator: Node, runner: Runner) -> None:
 def _end_overdue(node: Node) -> None:
     """Kill the attempts that have exceeded their maximum run time."""
     _end(node, overdue_allocations(node, timezone.now()), Cause.MAX_RUNTIME)
+
+
+def _end_hurried(node: Node) -> None:
+    """Kill the attempts whose time for a stop was taken away while that stop was under way."""
+    rows = to_be_killed().filter(node=node).values_list("executor", "execution_id")
+    _end(
+        node,
+        [(executor, execution_id, "killed on request") for executor, execution_id in rows],
+        Cause.STOPPED,
+    )
 
 
 def end_idle(node: Node) -> None:

@@ -39,6 +39,7 @@ LIMITS: Final = {
     Verb.START: NUMBERS.starts_at_once,
     Verb.SETTLE: NUMBERS.steps_at_once,
     Verb.STOP: NUMBERS.ends_at_once,
+    Verb.DRAIN: NUMBERS.ends_at_once,
 }
 # With more than a few actions under way, a pass waits a moment for the news of half of them: one for all costs less.
 FEW: Final = 6

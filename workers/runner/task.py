@@ -21,6 +21,7 @@ ACTIONS: Final[Mapping[Verb, Callable[[Job], Steps | None]]] = {
     Verb.START: starting.start,
     Verb.SETTLE: readiness.settle,
     Verb.STOP: ending.stop,
+    Verb.DRAIN: ending.stop,
     Verb.COLLECT: ending.collect,
 }
 

@@ -21,7 +21,7 @@ Work = Callable[[], object]
 Spawn = Callable[[Work], None]
 # The runner's step limits how many are in use. A thread stays, because a connection to SQLite is slow to open.
 _POOL = ThreadPoolExecutor(
-    NUMBERS.starts_at_once + NUMBERS.ends_at_once + 2 * NUMBERS.steps_at_once, thread_name_prefix="runner"
+    NUMBERS.starts_at_once + 2 * NUMBERS.ends_at_once + 2 * NUMBERS.steps_at_once, thread_name_prefix="runner"
 )
 
 

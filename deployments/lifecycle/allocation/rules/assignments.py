@@ -18,6 +18,7 @@ class Wish(StrEnum):
     START = "start"
     RUN = "run"
     STOP = "stop"
+    DRAIN = "drain"  # stop it when its `drain_period` or its connections have ended
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

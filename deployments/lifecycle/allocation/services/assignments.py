@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import F, Q, QuerySet
 
 from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
 from deployments.lifecycle.allocation.services.order import stopping_later
@@ -29,7 +29,7 @@ def assignments_on(node_id: UUID, ended: Collection[str], now: datetime) -> list
     here = Allocation.objects.filter(node=node_id, status__in=(Status.PENDING, Status.RUNNING))
     changing = here.filter(Q(status=Status.PENDING) | Q(up_at=None) | STOPPING | Q(execution_id__in=ended))
     rows = list(changing.select_related("deployment").only(*FIELDS).order_by("created_at", "pk"))
-    waiting = stopping_later(rows) | _out_of_turn(rows)
+    waiting, draining = stopping_later(rows) | _out_of_turn(rows), _draining(rows)
     return [
         Assignment(
             key=row.pk,
@@ -43,13 +43,27 @@ def assignments_on(node_id: UUID, ended: Collection[str], now: datetime) -> list
             restarting=row.restarting,
         )
         for row in rows
-        if (wish := _wish(row))
+        if (wish := _wish(row, draining))
     ]
 
 
-def _wish(row: Allocation) -> Wish | None:
+def to_be_killed() -> QuerySet[Allocation]:
+    """Return the running instances for which somebody has asked for a stop without any time."""
+    return Allocation.objects.filter(STOPPING, status=Status.RUNNING, grace_s=0, grace_attempt=F("attempt"))
+
+
+def _draining(rows: Sequence[Allocation]) -> set[str]:
+    """Return the retired instances that may take a `drain_period` of their own."""
+    keys = [row.pk for row in rows if row.desired == Desired.RETIRE and row.status == Status.RUNNING]
+    chosen = Allocation.objects.filter(
+        pk__in=keys, must_leave="", spec__execution__params__drain_period__gt=0
+    )
+    return set(chosen.values_list("pk", flat=True)) if keys else set()
+
+
+def _wish(row: Allocation, draining: Collection[str]) -> Wish | None:
     if row.stopping:
-        return Wish.STOP
+        return Wish.DRAIN if row.pk in draining else Wish.STOP
     if row.status == Status.RUNNING:
         return Wish.RUN
     if row.desired == Desired.STANDBY:

@@ -5,14 +5,18 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import grace_give
+from deployments.lifecycle.allocation.rules.assignments import Wish
+from deployments.lifecycle.allocation.services.assignments import assignments_on
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.support import runner as run
 from tests.unit.deployments import world
 from workers.executors.base import Cause, Execution, State
-from workers.runner import ending, sync
+from workers.runner import ending, reconciliation, sync
 
 
 @pytest.mark.django_db
@@ -75,3 +79,50 @@ def test_the_end_of_an_execution_cleans_up_only_if_the_deployment_has_ended_befo
     monkeypatch.setattr(sync, "wake_nodes", lambda changed, task: cleaned.extend(key for _, key in changed))
     run.collect(row.execution_id)
     assert (Deployment.objects.get().status, cleaned) == (states.COMPLETED, [deployment.pk] * ended_meanwhile)
+
+
+def running(kind="task", **execution):
+    allocation = world.allocation(kind)
+    allocation["execution"] |= execution
+    deployment = world.submit(world.make_node(), world.make_owner(), world.ensemble({"one": allocation}))
+    while deployment_advance(deployment.pk) != states.PROVISIONING:
+        pass
+    assert world.started(Allocation.objects.get())
+    return Allocation.objects.get()
+
+
+@pytest.mark.django_db
+def test_a_task_that_had_completed_when_its_stop_came_is_not_done_again(monkeypatch):
+    row = running()
+    Allocation.objects.update(desired=states.Desired.RETIRE)
+    ended = Execution(
+        row.execution_id, "", row.deployment_id, State.EXITED, exit_code=0, cause=Cause.COMPLETED
+    )
+    nothing = dict.fromkeys(("remove", "remove_deployment", "rescue_volumes"), lambda *_: None)
+    monkeypatch.setattr(ending, "executor_of", lambda _: SimpleNamespace(stop=lambda *_: ended, **nothing))
+    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    run.allocation_stop(row.pk)
+    assert list(Allocation.objects.values_list("status", "desired")) == [("completed", "run")]
+
+
+@pytest.mark.django_db
+def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
+    row, killed = running("service"), []
+    Allocation.objects.update(desired=states.Desired.STOP)
+    executor = SimpleNamespace(kill=lambda execution_id, *_: killed.append(execution_id))
+    monkeypatch.setattr(reconciliation, "executors", lambda _: {row.executor: executor})
+    runner = sync.Runner(row.node_id, spawn=lambda work: None)  # its stop never ends
+    runner.make_pass()
+    reconciliation.take_up(row.node, runner)
+    assert not killed
+    grace_give(Allocation.objects.all(), 0)
+    reconciliation.take_up(row.node, runner)
+    assert killed == [row.execution_id]
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("desired", "wish"), [("retire", Wish.DRAIN), ("stop", Wish.STOP)])
+def test_only_a_retired_service_gets_the_lane_of_those_that_drain(desired, wish):
+    row = running("service", drain_period="5m")
+    Allocation.objects.update(desired=desired)
+    assert [one.wish for one in assignments_on(row.node_id, (), timezone.now())] == [wish]

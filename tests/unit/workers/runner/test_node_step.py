@@ -17,7 +17,7 @@ from workers.runner.reconcile import LANES, Action, NodeState, Verb, reconcile_n
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
-LIMITS = {Verb.START: 4, Verb.STOP: 2, Verb.SETTLE: 1}
+LIMITS = {Verb.START: 4, Verb.STOP: 2, Verb.DRAIN: 2, Verb.SETTLE: 1}
 
 
 def assigned(key: str, wish: Wish, **more) -> Assignment:
@@ -84,6 +84,14 @@ def test_starts_that_hang_delay_no_stop_and_no_end(situation):
         [action for action in step.begin if LANES[action.verb] is not Verb.START] for step in steps
     )
     assert beside == alone
+
+
+def test_copies_that_drain_delay_no_stop_and_no_end():
+    draining = [Action(Verb.DRAIN, assigned(f"old{number}", Wish.DRAIN, running=True)) for number in range(2)]
+    crashed, stopped = assigned("a", Wish.RUN), assigned("b", Wish.STOP, holder=("bob",))
+    node = NodeState(limits=LIMITS, ended={crashed.execution_id}, under_way=draining)
+    step = reconcile_node([crashed, stopped], node, NOW)
+    assert step.begin == [Action(Verb.COLLECT, crashed), Action(Verb.STOP, stopped)]
 
 
 def test_one_person_leaves_room_for_the_next():
