@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from deployments.lifecycle.allocation.rules.names import Naming
-from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.networks import Attachment
@@ -17,9 +16,6 @@ from deployments.storage.image.rules import Ran
 from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from node.machine.rules.gpus import GpuDocument
-
-if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
-    pass
 
 
 @dataclass(frozen=True, slots=True)

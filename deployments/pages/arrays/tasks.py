@@ -69,11 +69,6 @@ class TaskPage:
     state: str
     search: str
 
-    @property
-    def has_lines(self) -> bool:
-        """Whether the tasks come from the lines of a file."""
-        return any(row.task.line for row in self.rows)
-
 
 def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
     """Return the page that the parameters in `asked` describe: state, q (an index, or a part of a line), page."""
