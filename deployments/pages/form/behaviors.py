@@ -112,7 +112,8 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
     draft = Draft(call.invoker, template, template.defaults | request.values)
     if request.update:
         draft = _as_deployed(draft).changed(request.values)
-    draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after)
+    typed = draft.typed.union(request.values)
+    draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after, typed=typed)
     return FillResponse(
         ensemble=draft.ensemble(),
         addresses=list(draft.filled.urls),

@@ -46,7 +46,8 @@ def named(name: str) -> Template | None:
 class Draft:
     """The state of the page. With a `text`, that counts, and the fields only wait for somebody to return to them.
 
-    `machine` is the peer id of the machine on which all of a text shall run.
+    `machine` is the peer id of the machine on which all of a text shall run. `typed` are the fields whose values an
+    update keeps even if they equal their defaults.
     """
 
     owner: Identity
@@ -57,6 +58,7 @@ class Draft:
     text: str | None = None
     machine: str = ""
     sleep_after: str = ""
+    typed: frozenset[str] = frozenset()
 
     @property
     def mode(self) -> str:
@@ -91,7 +93,8 @@ class Draft:
         """The ensemble that the fields yield. Raises Refusal."""
         if self.template.head:
             made = filled(self.template, self.values, partial(addresses_foreseen, self.owner), site_numbers())
-            return replace(made, text=origin_line(self.owner.did, self.template, self.values) + made.text)
+            line = origin_line(self.owner.did, self.template, self.values, self.typed)
+            return replace(made, text=line + made.text)
         values = rules.completed(self.values) if self.template.name == FIRST else dict(self.values)
         if name := rules.first_of(self.template, Kind.VARIABLES):
             values[name] = rules.with_secrets(values[name], self.secrets)
@@ -157,7 +160,8 @@ def renewed(owner: Identity, text: str) -> Draft | None:
         return None
     values = {name: origin.values.get(name, default) for name, default in template.defaults.items()}
     line = SLEEP_LINE.search(text)
-    return replace(_with_values(owner, template, values), sleep_after=line[1] if line else "")
+    draft = _with_values(owner, template, values)
+    return replace(draft, sleep_after=line[1] if line else "", typed=frozenset(origin.values))
 
 
 def in_fields(owner: Identity, text: str, first: str = "") -> Draft | None:

@@ -6,7 +6,7 @@ owner's next update would hand to the containers.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -21,17 +21,22 @@ _BEGINNING: Final = "# Filled in from "
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """A template, and the values that differed from its defaults."""
+    """A template, and the values that an update keeps. The other fields follow its defaults."""
 
     template: str
     commit: str
     values: dict[str, str]
 
 
-def origin_line(did: str, template: Template, values: Mapping[str, str]) -> str:
-    """Return the line for the values that the person with this DID has given."""
+def origin_line(did: str, template: Template, values: Mapping[str, str], typed: Collection[str]) -> str:
+    """Return the line for the values that the person with this DID has given.
+
+    It has those that differ from their defaults, and those of the fields `typed`.
+    """
     given = {name: values.get(name, "").strip() for name in template.defaults}
-    origin = Origin(template.name, template.commit, dict(sorted(given.items() - template.defaults.items())))
+    changed = given.items() - template.defaults.items()
+    kept = {name: value for name, value in sorted(given.items()) if name in typed or (name, value) in changed}
+    origin = Origin(template.name, template.commit, kept)
     return f"{_BEGINNING}{_signer(did).sign(json_of(asdict(origin)))}\n"
 
 

@@ -62,7 +62,8 @@ def show(session: Session, name: str, search: str, group: str) -> None:
 @click.option(
     "--update",
     is_flag=True,
-    help="Change your deployment of that name, as `apply` does. Other fields keep their values.",
+    help="Change your deployment of that name, as `apply` does. Values that you gave before stay; in a compose "
+    "template, the other fields take today's defaults.",
 )
 @click.option(
     "--sleep-after", default="", metavar="TIME", help="It sleeps after so long without use, such as 30m."

@@ -148,6 +148,18 @@ def test_a_newer_commit_keeps_values_and_passwords_and_brings_new_ones(add) -> N
     assert [kept] == before and jwt.decode(token, signer, ["HS256"])["role"] == "anon"
 
 
+def test_a_typed_value_outlasts_its_default_until_it_is_emptied(add) -> None:
+    ada = person()
+    call(ada, "new", Ensemble=text_for(ada, EDITION="first"))
+    key = Deployment.objects.get().pk
+    assert ada.get(NEW, {"again": key}).context["asked"].mode == "form"
+    assert text_for(ada, update=True) == Deployment.objects.get().source
+    add({NOTES_FILE: NOTES.replace(":-first", ":-second").replace(":-hello", ":-ahoy")})
+    text = text_for(ada, update=True)
+    assert "EDITION=first" in text and "GREETING=ahoy" in text
+    assert "EDITION=second" in text_for(ada, update=True, EDITION="")
+
+
 def test_an_update_takes_no_values_that_were_written_into_the_first_line() -> None:
     ada = person()
     call(ada, "new", Ensemble=text_for(ada, GREETING="ahoy").replace("ahoy", "${secret:MINE}", 1))
