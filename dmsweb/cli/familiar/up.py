@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Event
 
 import click
@@ -123,14 +122,24 @@ def up(
 def _follow(session: Session, name: str, shown: Sequence[str], judges: Collection[str]) -> None:
     """Print the logs until Ctrl-C, or until one of the `judges` has ended; then stop the project."""
     over = Event()
+
+    def end_logs_if_failed(done: Future[int]) -> None:
+        if done.exception() and not over.is_set():
+            session.interrupted = True
+
     with ThreadPoolExecutor(1) as beside:
         verdict = beside.submit(_stop_after, session, name, judges, over) if judges else None
+        if verdict:
+            verdict.add_done_callback(end_logs_if_failed)
         try:
             invoke("logs", ["--follow", *shown])
             if verdict:
                 session.exit(verdict.result())
         except KeyboardInterrupt:
             session.interrupted = False
+            if verdict and verdict.done() and (fault := verdict.exception()):
+                session.output.log(f"{name} may still run")
+                raise fault from None
             session.output.log(f"stopping {name}; press Ctrl-C again to return without waiting")
             invoke("stop", ["--wait", *shown])
         finally:
@@ -142,8 +151,11 @@ def _stop_after(session: Session, name: str, judges: Collection[str], over: Even
     began = time.monotonic()
     while (code := _exit_code(session, name, judges)) is None and not over.is_set():
         rest(began)
-    with suppress(Refusal):  # it has ended by itself
+    try:
         session.call("/dms/node/deployment/shutdown", {"ID": name})
+    except Refusal:
+        if session.deployment(name)["status"] not in (*TERMINAL, "ShuttingDown"):  # else it ends by itself
+            raise
     while session.deployment(name)["status"] not in TERMINAL and not over.is_set():
         rest(began)
     return EXIT_FAILED if code is None else code

@@ -1,0 +1,33 @@
+"""`compose up --exit-code-from` ends when the site refuses to tell of the service, or to stop the project."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.familiar import up
+
+
+@pytest.mark.parametrize("refused", ["poll", "stop"])
+def test_a_refusal_ends_the_logs_and_is_told(monkeypatch: pytest.MonkeyPatch, refused: str) -> None:
+    session, refusal = Mock(interrupted=False), Refusal("busy", "try again", status=503)
+    session.deployment.return_value = {"status": "Running"}
+    session.call.side_effect = refusal
+
+    def endless_logs(verb: str, words: Any) -> None:
+        assert verb == "logs"
+        until = time.monotonic() + 5
+        while not session.interrupted:
+            assert time.monotonic() < until, "nothing ends the logs"
+            time.sleep(0.01)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(up, "invoke", endless_logs)
+    monkeypatch.setattr(up, "_exit_code", Mock(side_effect=[refusal if refused == "poll" else 0]))
+    with pytest.raises(Refusal, match="try again"):
+        up._follow(session, "shop", [], {"tests"})
+    session.output.log.assert_called_once_with("shop may still run")
