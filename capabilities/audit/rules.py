@@ -13,7 +13,7 @@ import hashlib
 import json
 import math
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -152,4 +152,17 @@ def _member(name: str, value: Any, depth: int) -> Any:
     if VARIABLES.match(name) and isinstance(value, Mapping | list | tuple):
         # Keep only the names of environment variables, which are {NAME: VALUE} or a list of NAME=VALUE.
         value = [str(one).partition("=")[0] for one in value]
+    if name.lower() == "command" and isinstance(value, list) and all(isinstance(one, str) for one in value):
+        value = with_env_values(value)
     return clean(value, depth)
+
+
+def with_env_values(words: Iterable[str], change: Callable[[str], str] = lambda value: REMOVED) -> list[str]:
+    """Return a command without the values that `env NAME=VALUE` sets in it, or with what `change` makes of them."""
+    changed, after_env = [], False
+    for word in words:
+        name, equals, value = word.partition("=")
+        is_option = word.startswith("-")
+        changed.append(f"{name}={change(value)}" if after_env and equals and not is_option else word)
+        after_env = word == "env" or (after_env and (is_option or bool(equals)))
+    return changed

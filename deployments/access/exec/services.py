@@ -13,6 +13,8 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
+from capabilities.audit.rules import with_env_values
+from capabilities.key.custody import seal_secret, unseal_secret
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
@@ -31,6 +33,9 @@ from node.models import Volume
 # The reason of the audit entry about the end of a session begins so.
 ENDED = "ended: "
 EXEC = "/dms/node/allocation/exec"
+# Another process may open the session. Until then its row has the values of variables encrypted, behind this word.
+SEALED = "sealed:"
+PURPOSE = b"dms:exec-variable:1"
 SESSIONS = Supply(
     "terminals and work on files",
     "exec_sessions_max",
@@ -59,7 +64,7 @@ def exec_ask(
             owner=owner,
             execution_id=allocation.execution_id if allocation else "",
             digest=secret_digest(ticket),
-            command=list(command.argv),
+            command=with_env_values(command.argv, _sealed),
             tty=command.tty,
             rows=command.rows,
             columns=command.columns,
@@ -86,13 +91,23 @@ def exec_ask(
     return session, ticket
 
 
+def _sealed(value: str) -> str:
+    return SEALED + seal_secret(value.encode(), PURPOSE).hex()
+
+
+def _unsealed(value: str) -> str:
+    if not value.startswith(SEALED):  # an earlier release has issued the ticket
+        return value
+    return unseal_secret(bytes.fromhex(value.removeprefix(SEALED)), PURPOSE).decode()
+
+
 def _line(command: Command, owner: Identity, allocation: Allocation) -> str:
     """Return the line of the timeline about a session."""
     if command.attach:
         return f"input by {owner} for {allocation}"
     if command.files:
         return f"files by {owner} in {allocation}: {told(command.files, printable(command.argv[:1]))}"
-    return f"exec by {owner} in {allocation}: {printable(command.argv)}"
+    return f"exec by {owner} in {allocation}: {printable(with_env_values(command.argv))}"
 
 
 def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
@@ -129,7 +144,11 @@ def exec_begin(ticket: str, identity: Identity) -> ExecSession:
             status=403,
             hint=f"{EXEC} issues a new one, valid for {NUMBERS.exec_ticket_lifetime_s:g} s",
         )
-    return _whole(ExecSession.objects.all()).get(digest=secret_digest(ticket))
+    session = _whole(ExecSession.objects.all()).get(digest=secret_digest(ticket))
+    # From now on only this process has the values, for `command_of`.
+    if (kept := with_env_values(session.command)) != session.command:
+        ExecSession.objects.filter(pk=session.pk).update(command=kept)
+    return session
 
 
 def _whole(rows: QuerySet[ExecSession]) -> QuerySet[ExecSession]:
@@ -146,9 +165,9 @@ def exec_site(ticket: str) -> Identity | None:
 
 
 def command_of(session: ExecSession) -> Command:
-    """Return the command of the session."""
+    """Return the command of a session that `exec_begin` has returned."""
     return Command(
-        argv=tuple(session.command),
+        argv=tuple(with_env_values(session.command, _unsealed)),
         tty=session.tty,
         rows=session.rows,
         columns=session.columns,
@@ -217,7 +236,7 @@ def _words(session: ExecSession) -> str:
         return "(input)"
     if session.files:
         return told(session.files, printable(session.command[:1], AUDIT_CHARS))
-    return printable(session.command, AUDIT_CHARS)
+    return printable(with_env_values(session.command), AUDIT_CHARS)
 
 
 def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:

@@ -283,6 +283,26 @@ async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, s
     await sync_to_async(rows)()
 
 
+@pytest.mark.parametrize("before", [[], ["sh", "-c", 'cd -- "$0" && exec "$@"', "/work"]])
+async def test_only_the_command_gets_the_values_of_its_variables(people, session, source, before):
+    words = [*before, "env", "PGPASSWORD=hunter2", "B=sealed:hunter2=", "psql", "a=b"]
+    await sync_to_async(ask)(people, session.allocation, Command=words)  # a ticket that nobody uses
+    opened, played = await session.begin(Command=words)
+    assert source.opened[-1].command.argv == tuple(words)
+    played.output.put(None)
+    assert await heard(opened) == {"exit": 3, "reason": ""}
+
+    def rows():
+        events = session.allocation.deployment.events.filter(kind="exec")
+        for kept in (ExecSession.objects.all(), events, AuditEntry.objects.filter(path=EXEC)):
+            texts = [str(row) for row in kept.values()]
+            assert texts and all("PGPASSWORD=" in one and "a=b" in one for one in texts)
+            assert "hunter2" not in str(texts)
+        assert "PGPASSWORD=(removed)" in ExecSession.objects.exclude(opened_at=None).get().command
+
+    await sync_to_async(rows)()
+
+
 async def test_nonsense_is_answered_and_goes_on(session):
     opened, played = await session.begin()
     nonsense: object
