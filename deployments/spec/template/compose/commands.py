@@ -33,7 +33,10 @@ def move_secrets(service: Service, notes: Notes) -> None:
     """Move the secrets in the command and in the health check of a service to its variables."""
     execution, variables = service.execution, dict[str, str]()
     words = [*execution.get("entrypoint", ()), *execution.get("cmd", ())]
+    # An entry point of the image would get `sh` as its argument, and the file does not show whether there is one.
+    needs_program = False
     if any(map(_SECRET.search, words)):
+        needs_program = "entrypoint" not in execution
         if words[0].startswith("-"):
             said = f"{service.name[:60]} gives a password to its image's own program as an argument"
             notes.refuse(service.path, service.mark, said, "name the program in `command` or `entrypoint`")
@@ -46,4 +49,6 @@ def move_secrets(service: Service, notes: Notes) -> None:
             f"{name}={secret}" for secret, name in variables.items()
         )
         said = f"{service.name[:60]} gets the passwords in its commands from `sh`, which its image must have"
+        if needs_program:
+            said += "; the first word of `command` must be a program, or else name that in `entrypoint`"
         notes.lost(service.path, service.mark, said)

@@ -132,6 +132,14 @@ def test_an_address_leads_to_the_service_that_declares_it(
     assert f"api-{port}." in url
 
 
+@pytest.mark.parametrize("entrypoint", [{}, {"entrypoint": "minio"}])
+def test_a_password_in_a_command_without_entry_point_asks_for_a_program(entrypoint: dict[str, str]) -> None:
+    text = compose(web={"command": "server /data --pw $SERVICE_PASSWORD_A", **entrypoint})
+    template = compose_template("app", text, "apps")
+    [note] = filled(template, template.defaults, lambda *_: {}).differences
+    assert ("the first word of `command` must be a program" in note) == (not entrypoint)
+
+
 def test_the_ports_of_a_catalogue_stay_closed_until_somebody_opens_them() -> None:
     text = compose(web={"ports": ["20022:22"]})
     assert not ensemble_of(text).nodes["node1"].ports
