@@ -9,6 +9,7 @@ They belong to root, because root runs them, too. The service's user can only re
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
 import shutil
@@ -30,6 +31,7 @@ LOCKS = ("requirements.txt", "requirements-p2p.txt")
 LOCKED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)==", re.ASCII)
 # The marker of one build. Nodes of a site compare it, so that all of them follow a release without migrations, too.
 BUILD = Path("dmsweb", "_rooms", "build")
+STATIC = "dmsweb/_rooms/staticfiles"
 DIGITS = 8
 KEPT = 2
 SCRIPT = """#!{python} -P
@@ -156,7 +158,7 @@ def _own_files() -> Iterator[tuple[str, Path]]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     wheel = project["tool"]["hatch"]["build"]["targets"]["wheel"]
     table = {name: name for name in wheel["packages"]} | wheel["force-include"]
-    for name, target in {**table, "staticfiles": "dmsweb/_rooms/staticfiles"}.items():
+    for name, target in {**table, "staticfiles": STATIC}.items():
         yield from _below(ROOT / name, target)
 
 
@@ -185,8 +187,19 @@ def _packages() -> Iterator[tuple[str, Path]]:
 
 
 def _digest(files: dict[str, Path]) -> str:
+    """Return a hash that is the same for all checkouts of a commit.
+
+    The manifest stands for the static files: it has the hash of each, and lacks those left from earlier commits.
+    """
     digest = hashlib.sha256()
     for target, path in sorted(files.items()):
-        digest.update(f"{target}\0{path.stat().st_size}\0".encode())
-        digest.update(path.read_bytes())
+        if target == f"{STATIC}/staticfiles.json":
+            # Django writes it in the order in which the file system lists the files.
+            content = json.dumps(json.loads(path.read_bytes()), sort_keys=True).encode()
+        elif target.startswith(f"{STATIC}/"):
+            continue
+        else:
+            content = path.read_bytes()
+        digest.update(f"{target}\0{len(content)}\0".encode())
+        digest.update(content)
     return digest.hexdigest()[:DIGITS]
