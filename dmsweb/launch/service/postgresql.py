@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import secrets
 import shutil
 import socket
@@ -16,7 +17,6 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.service import places
-from dmsweb.launch.shared import database_hosts
 
 NAME = "dms"
 ADMIN = "postgres"
@@ -27,6 +27,10 @@ PRIVATE = tuple(
 # PostgreSQL comes with 100. The host node takes up to 90 of them, and each further machine about ten.
 CONNECTIONS = 300
 ADDRESS_WAIT_S = 60
+# What `ensure` returns, also in release 0.3. An operator may have changed `sslmode` and added options.
+URL = re.compile(
+    rf"postgresql://{NAME}:(?P<password>[^/]+)@(?P<host>[^/,@]+):(?P<port>\d+)/{NAME}\?sslmode=.+"
+)
 
 
 def ensure(address: str, password: str, say: Callable[[str], object]) -> str:
@@ -86,7 +90,11 @@ def main() -> None:
 def is_own(settings: Mapping[str, str]) -> bool:
     """Say whether the service's settings name the database that `ensure` has made on this machine."""
     url, own = settings.get("DATABASE_URL", ""), settings.get("DMS_BROKER_LISTEN", "").rpartition(":")[0]
-    return database_hosts(url) == [own.strip("[]")] and bool(password_in(url))
+    made = URL.fullmatch(url)
+    if made is None or made["host"].strip("[]") != own.strip("[]"):
+        return False
+    # `ensure` keeps a password that somebody has chosen. With it, another port is taken for another server.
+    return made["port"] == "5432" or re.fullmatch("[0-9a-f]{48}", made["password"]) is not None
 
 
 def password_in(url: str) -> str:
