@@ -68,7 +68,11 @@ def database_fault(url: str) -> str:
     scheme, colon, _ = url.partition(":")
     if scheme not in SCHEMES:
         return f"DATABASE_URL names {scheme if colon else 'nothing'}, but only PostgreSQL can be shared"
-    if not all(host and not host.startswith("/") for host in database_hosts(url)):
+    try:
+        servers = DatabaseAddress.parse(url).servers
+    except ValueError as fault:
+        return str(fault)
+    if not all(server.host and not server.host.startswith("/") for server in servers):
         return "DATABASE_URL names a socket of one machine"
     return ""
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.database import record
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import places, release, unit
 
@@ -82,6 +83,10 @@ def apply(wanted: Wanted, say: Callable[[str], object]) -> None:
         except BaseException as fault:
             if not before.running and not saved:
                 unit.stop()
+                # The address of a database that the site has never reached must not bind the next attempt.
+                is_new = "DATABASE_URL" in wanted.settings and "DATABASE_URL" not in known
+                if is_new and not places.HOME.path(*record.FILE).exists():
+                    _put_back(places.SETTINGS, before.settings)
                 raise
             why = str(fault) or "interrupted"
             say(f"this failed, and the service goes back: {why}")
@@ -126,11 +131,8 @@ def _move(wanted: Wanted) -> None:
 
 def _back(before: Before, loader: Path | None, say: Callable[[str], object]) -> None:
     unit.stop()
-    for path, text in ((places.UNIT, before.unit), (places.SETTINGS, before.settings)):
-        if text is None:
-            path.unlink(missing_ok=True)
-        else:
-            path.write_text(text)
+    _put_back(places.UNIT, before.unit)
+    _put_back(places.SETTINGS, before.settings)
     if before.folder:
         release.switch(before.folder)
     if loader:
@@ -160,3 +162,10 @@ def _site_data(folder: Path | None, what: str, argument: object, say: Callable[[
 
 def _text(path: Path) -> str | None:
     return path.read_text() if path.exists() else None
+
+
+def _put_back(path: Path, text: str | None) -> None:
+    if text is None:
+        path.unlink(missing_ok=True)
+    else:
+        path.write_text(text)

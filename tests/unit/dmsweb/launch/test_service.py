@@ -3,10 +3,22 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
-from dmsweb.launch.service import postgresql, release
+from dmsweb.home import Home
+from dmsweb.launch.service import change, places, postgresql, release
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    """The home of a service, whose other places are in a temporary folder, too."""
+    (found := Home(tmp_path / "home")).create()
+    monkeypatch.setattr(places, "HOME", found)
+    for name in ("CODE", "CURRENT", "SETTINGS", "UNIT", "COMMAND"):
+        monkeypatch.setattr(places, name, tmp_path / name)
+    return found
 
 
 def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
@@ -36,3 +48,19 @@ def test_two_checkouts_of_a_commit_are_one_build(tmp_path):
 def test_only_the_database_that_install_made_is_its_own(address, rest, own):
     settings = {"DATABASE_URL": f"postgresql://dms:{rest}", "DMS_BROKER_LISTEN": f"{address}:6379"}
     assert postgresql.is_own(settings) is own
+
+
+@pytest.mark.parametrize("reached", [False, True])
+def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(home, monkeypatch, reached):
+    def start(_):
+        if reached:
+            home.path("db", "postgresql").touch()
+        raise OSError("it does not start")
+
+    unit = Mock(running=lambda: False, environment=dict, text=lambda *_: "", start=start)
+    monkeypatch.setattr(change, "unit", unit)
+    monkeypatch.setattr(release, "switch", Mock())
+    monkeypatch.setattr(places, "settings_write", lambda _: places.SETTINGS.write_text("DATABASE_URL=given"))
+    with pytest.raises(OSError, match="does not start"):
+        change.apply(change.Wanted(home.root, ["up"], "site", {"DATABASE_URL": "given"}), print)
+    assert ("DATABASE_URL" in places.settings()) is reached

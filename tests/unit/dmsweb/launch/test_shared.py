@@ -22,6 +22,7 @@ REDIS = "redis://:pw@10.0.0.5:6379/0"
     [
         (DATABASE, REDIS, []),
         ("postgresql://dms:a%2Fb@10.0.0.5/dms", REDIS, []),
+        ("postgresql://dms:a/b@10.0.0.5/dms", REDIS, ["%2F"]),
         ("", REDIS, ["SQLite"]),
         ("postgresql://dms@%2Fvar%2Frun/dms", REDIS, ["socket"]),
         ("mysql://x@y/z", REDIS, ["only PostgreSQL"]),
