@@ -20,6 +20,7 @@ from capabilities.rules.version import version
 from dmsweb.home import Home
 from dmsweb.launch import shared
 from dmsweb.launch.bytecode import bytecode_ensure
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.launch.processes.recipes import NETWORK
 from node.workers.delay import late_s
@@ -214,6 +215,12 @@ def remembered_port(home: Home) -> int | None:
     """Return the port of the last start."""
     port = table.read_json(home.path("run", "last.json")).get("port")
     return int(port) if port else None
+
+
+def has_site(home: Home) -> bool:
+    """Say whether a site of its own has run in this home. A worker node listens on no port, and remembers none."""
+    joined = shared.kept(home) or membership.read(home)
+    return home.path("db", "dms.sqlite3").exists() or (not joined and remembered_port(home) is not None)
 
 
 def forget_port(home: Home) -> None:

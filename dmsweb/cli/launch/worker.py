@@ -67,7 +67,7 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         from dmsweb.cli.launch.redeem import redeem
 
         home.create()
-        if _has_site(home):
+        if control.has_site(home):
             hint = "choose an empty DMS_HOME; the link is still good"
             raise Refusal("home_in_use", f"{home.root} has the data of a site", status=409, hint=hint)
         shared.keep(home, redeem(link, session.output.log, home))
@@ -86,14 +86,6 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         session.show(document, lambda out: _ready(out, document))
     if not detach:
         session.exit(_stay(session, started, document))
-
-
-def _has_site(home: Home) -> bool:
-    """Say whether a site of its own has run in this home. A worker node listens on no port, and remembers none."""
-    joined = shared.kept(home) or membership.read(home)
-    return home.path("db", "dms.sqlite3").exists() or (
-        not joined and control.remembered_port(home) is not None
-    )
 
 
 def _require_invitation(home: Home) -> None:

@@ -187,7 +187,7 @@ def _release(say: Callable[[str], None]) -> Path:
 def _worker(options: Options, folder: Path, say: Callable[[str], None]) -> dict[str, Any]:
     from dmsweb.cli.launch.redeem import redeem
 
-    if places.HOME.path("db", "dms.sqlite3").exists():
+    if control.has_site(places.HOME):
         raise Refusal(
             "home_in_use",
             f"{places.HOME.root} has the data of a site, and a further machine of another site needs none",

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
-from dmsweb.launch.service import change, places, postgresql, release
+from dmsweb.launch.service import change, installation, places, postgresql, release
 
 
 @pytest.fixture
@@ -64,3 +65,9 @@ def test_a_failed_first_installation_keeps_only_a_database_that_it_has_reached(h
     with pytest.raises(OSError, match="does not start"):
         change.apply(change.Wanted(home.root, ["up"], "site", {"DATABASE_URL": "given"}), print)
     assert ("DATABASE_URL" in places.settings()) is reached
+
+
+def test_a_site_with_postgresql_joins_no_other(home):
+    home.path("run", "last.json").write_text('{"port": 8765}')
+    with pytest.raises(Refusal, match="has the data of a site"):
+        installation._worker(installation.Options(link="a link"), home.root, print)
