@@ -82,10 +82,14 @@ def lead_hand_over(call: Call, name: str) -> Node:
 
 def leader_refuse(node: Node) -> None:
     """Raise Refusal if the node leads the site."""
-    if Leadership.objects.filter(holder=node.peer_id).exists():
-        raise Refusal(
-            "own_site", f"{node.name} leads the site", status=409, hint=f"first run {DMS} machines hand-over"
-        )
+    if not Leadership.objects.filter(holder=node.peer_id).exists():
+        return
+    if not Host.objects.exclude(node=node).exists():
+        hint = f"{DMS} down stops the site"
+        raise Refusal("last_host", f"{node.name} is the only host of the site", status=409, hint=hint)
+    raise Refusal(
+        "own_site", f"{node.name} leads the site", status=409, hint=f"first run {DMS} machines hand-over"
+    )
 
 
 def host_remove(node: Node) -> None:

@@ -16,6 +16,7 @@ from capabilities.rules.product import DMS, INSTALLED
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch import control, shared
 from dmsweb.launch.assets import assets
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import change, places, postgresql, publication, release, unit
 
 BROKER_PORT = 6379
@@ -116,8 +117,7 @@ def uninstall(say: Callable[[str], None], *, purge: bool) -> dict[str, Any]:
         raise Refusal(
             "not_installed", "no service is installed here", status=404, hint="there is nothing to remove"
         )
-    if shared.kept(places.HOME) is not None:
-        _leave()
+    has_left = (shared.kept(places.HOME) is not None or membership.is_host(places.HOME)) and _leave()
     unit.stop()
     if purge:
         say("ending the workloads of this machine")
@@ -130,7 +130,7 @@ def uninstall(say: Callable[[str], None], *, purge: bool) -> dict[str, Any]:
     places.COMMAND.unlink(missing_ok=True)
     _delete(places.CODE)
     if purge:
-        if shared.kept(places.HOME) is None and postgresql.is_own(settings):
+        if not has_left and postgresql.is_own(settings):
             postgresql.remove()
         shutil.rmtree(places.SETTINGS.parent, ignore_errors=True)
         _delete(places.HOME.root)
@@ -246,16 +246,20 @@ def _containers() -> dict[str, str]:
     return {}
 
 
-def _leave() -> None:
+def _leave() -> bool:
+    """Take this machine out of its site; return False if it is the last host, with which the site ends."""
     done = places.as_user(places.CURRENT / "bin" / "dms", "worker", "leave", "--json")
     if done.returncode:
         try:
             problem = json.loads(done.stdout)
         except ValueError:
             problem = {"detail": done.stderr.strip()[-300:]}
+        if problem.get("type") == "urn:dms:problem:last_host":
+            return False
         raise Refusal(
             "cannot_leave",
             f"this node cannot leave its site: {problem['detail']}",
             status=409,
             hint=problem.get("hint") or f"{DMS} drain --node NAME --stop at the host node ends its work",
         )
+    return True

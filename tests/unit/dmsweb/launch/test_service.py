@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
+from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import change, installation, places, postgresql, release
 
 
@@ -71,3 +73,16 @@ def test_a_site_with_postgresql_joins_no_other(home):
     home.path("run", "last.json").write_text('{"port": 8765}')
     with pytest.raises(Refusal, match="has the data of a site"):
         installation._worker(installation.Options(link="a link"), home.root, print)
+
+
+@pytest.mark.parametrize(("code", "stays"), [("own_site", True), ("last_host", False)])
+def test_the_first_host_must_leave_before_its_removal_unless_it_is_the_last(home, monkeypatch, code, stays):
+    membership.write(home, membership.Membership("peer"))
+    places.UNIT.touch()
+    refused = Mock(returncode=1, stdout=json.dumps(Refusal(code, "it leads").problem()))
+    monkeypatch.setattr(places, "as_user", lambda *_: refused)
+    monkeypatch.setattr(installation, "_check", Mock())
+    monkeypatch.setattr(installation, "unit", Mock())
+    with suppress(Refusal):
+        installation.uninstall(print, purge=False)
+    assert places.UNIT.exists() is stays
