@@ -13,6 +13,7 @@ from django.db import DataError, connections, models, transaction
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.database.schema import migrate_if_needed
+from dmsweb.setup.completeness import refuse_other_home
 
 NEW = "default"
 # The SQLite databases by the aliases that models name.
@@ -26,10 +27,11 @@ def move(folder: Path) -> None:
     """Copy all rows of the SQLite databases in `folder` to the configured PostgreSQL, in one transaction.
 
     The SQLite databases must have the tables of this release. Rows that the PostgreSQL has already are replaced, so
-    that an interrupted move can be repeated.
+    that an interrupted move can be repeated. Raises Refusal if they are those of another site.
     """
     if connections[NEW].vendor != "postgresql":
         raise Refusal("not_postgresql", "DATABASE_URL names no PostgreSQL", hint="set DATABASE_URL")
+    refuse_other_home()
     migrate_if_needed(lambda text: None)
     old = {_old(alias): _sqlite(folder / name) for alias, name in FILES.items()}
     connections.settings |= connections.configure_settings({NEW: settings.DATABASES[NEW], **old})

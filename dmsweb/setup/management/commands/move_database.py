@@ -12,11 +12,9 @@ from django.conf import settings
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.databases import vendor
-from dmsweb.database import schema
 from dmsweb.database.moving import move
 from dmsweb.database.record import note
 from dmsweb.launch.processes.members import site_runs
-from dmsweb.setup.completeness import refuse_other_home
 from dmsweb.setup.management.base import SiteCommand
 
 
@@ -36,8 +34,6 @@ class Command(SiteCommand):
                 "set DMS_HOME to a home with a SQLite database, and DATABASE_URL to an empty PostgreSQL one"
             )
             raise Refusal("not_postgresql", "there is nothing to move", hint=hint)
-        if schema.applied()["default"] > 0:
-            refuse_other_home()  # the move replaces all rows
         # Only a process without DATABASE_URL has the SQLite databases as its own.
         without = {name: value for name, value in os.environ.items() if not name.startswith("DATABASE_URL")}
         migrate = [sys.executable, "-P", "-m", "dmsweb.launch.service.site_data", "migrate", "-"]

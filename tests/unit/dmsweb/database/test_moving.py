@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -17,11 +18,14 @@ from django.apps import apps
 from django.conf import settings
 from django.db import connections, models
 
+from capabilities.rules.refusal import Refusal
+from dmsweb.database import moving
 from dmsweb.database.moving import FILES
 from dmsweb.home import Home
 from tests.support.migrated import tables_give
 from tests.support.require import ROOT
 from tests.support.services import postgres_cluster
+from tests.unit.deployments import world
 
 pytestmark = pytest.mark.sqlite
 
@@ -169,3 +173,13 @@ def test_every_row_of_every_table_arrives_as_it_was_or_nothing_does(aliases):
         assert rows(model, "new") == old, model._meta.label
     after = event._base_manager.using("new").create(node_id=uuid.UUID(int=1), at=TIMES[0])
     assert after.pk == MANY + 1
+
+
+@pytest.mark.django_db
+def test_the_database_of_another_site_is_not_touched(tmp_path, monkeypatch, settings):
+    world.make_node()
+    settings.DMS_HOME = Home(tmp_path)
+    monkeypatch.setattr(moving, "connections", {moving.NEW: Mock(vendor="postgresql")})
+    monkeypatch.setattr(moving, "migrate_if_needed", Mock(side_effect=AssertionError))
+    with pytest.raises(Refusal, match="the database belongs to the node"):
+        moving.move(tmp_path)
