@@ -70,6 +70,8 @@ class Index:
     commit: str = ""
     cards: tuple[Card, ...] = ()
     wrong: tuple[str, ...] = ()
+    # See `Template`. An index of an earlier release lacks it, and its cards were all made so.
+    coolify: bool = True
 
 
 _INDEX: Final = TypeAdapter(Index)
@@ -94,10 +96,11 @@ def template_in(source: Path, stem: str) -> Template | None:
         text = (source / FOLDER / f"{stem}.yaml").read_text(encoding="utf-8")
     except OSError:
         return None
-    return compose_template(stem, text, source.name, index_of(source).commit)
+    index = index_of(source)
+    return compose_template(stem, text, source.name, index.commit, coolify=index.coolify)
 
 
-def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reader) -> None:
+def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reader, *, coolify: bool) -> None:
     """Store those of the files that are compose files, and try each."""
     folder = source / FOLDER
     folder.mkdir()
@@ -120,10 +123,12 @@ def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reade
         else:
             (folder / f"{stem}.yaml").write_text(text, encoding="utf-8")
             logo = _logo_write(folder, head, posixpath.dirname(path), read)
-            cards[stem] = Card.of(compose_template(stem, text, source.name, commit), logo)
+            cards[stem] = Card.of(compose_template(stem, text, source.name, commit, coolify=coolify), logo)
     if ignored:
         wrong.append(f"{', '.join(ignored)}: withdrawn by the catalogue")
-    (folder / INDEX).write_bytes(_INDEX.dump_json(Index(commit, tuple(cards.values()), tuple(wrong))))
+    (folder / INDEX).write_bytes(
+        _INDEX.dump_json(Index(commit, tuple(cards.values()), tuple(wrong), coolify))
+    )
 
 
 def _logo_write(folder: Path, head: Head, beside: str, read: Reader) -> str:

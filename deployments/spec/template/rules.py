@@ -87,6 +87,7 @@ class Template:
     """An ensemble with marks, and the fields for them.
 
     With a `head`, the text is a compose file, and the fields are its variables. `catalogue` names its repository.
+    `coolify`: the file is from `templates/compose`, and is read as Coolify does.
     """
 
     name: str
@@ -98,6 +99,7 @@ class Template:
     head: Head | None = None
     catalogue: str = ""
     commit: str = ""
+    coolify: bool = False
 
     @property
     def generated(self) -> list[str]:

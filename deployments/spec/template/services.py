@@ -139,7 +139,9 @@ def _write(folder: Path, digest: str, commit: str, *, in_catalogue: bool, with_f
         if content is None:
             # An empty file of too large a size: the list of what is wrong then names the template and the limit.
             os.truncate(file, SIZE_MAX + 1)
-    catalogue_write(folder, commit, [path for path in texts if path not in paired], read)
+    catalogue_write(
+        folder, commit, [path for path in texts if path not in paired], read, coolify=place == CATALOGUE
+    )
 
 
 def _checked(folder: Path) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -83,7 +83,7 @@ def filled(
     for variable, address in survey.addresses.items():
         url = urls[address.port]
         variables[variable] = (urlsplit(url).hostname or "" if address.host_only else url) + address.path
-    _add_settings(variables, survey, values, foreign=foreign)
+    _add_settings(variables, survey, values, coolify=template.coolify)
     dialect = TemplateDialect(
         survey=survey,
         variables=variables,
@@ -157,14 +157,14 @@ def _secrets(template: Template, survey: Survey, values: Mapping[str, str]) -> d
 
 
 def _add_settings(
-    variables: dict[str, str], survey: Survey, values: Mapping[str, str], *, foreign: bool
+    variables: dict[str, str], survey: Survey, values: Mapping[str, str], *, coolify: bool
 ) -> None:
     """Add the value of each setting. An empty field means the default, which may name other variables."""
     defaults = {}
     for name, setting in survey.settings.items():
         if value := values[form.field_name(name)]:
             variables[name] = held(value)
-        elif default := form.default_of(setting, foreign=foreign):
+        elif default := form.default_of(setting, coolify=coolify):
             defaults[name] = default
         elif not setting.only_passed:
             variables[name] = ""

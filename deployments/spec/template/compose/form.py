@@ -18,7 +18,9 @@ CLOSED, OPEN = "closed", "open"
 _OWN_SECRET: Final = "The site generates it, unless you name a secret of yours."  # noqa: S105
 
 
-def compose_template(stem: str, text: str, catalogue: str = "", commit: str = "") -> Template:
+def compose_template(
+    stem: str, text: str, catalogue: str = "", commit: str = "", *, coolify: bool = False
+) -> Template:
     """Return the template of a compose file. One that cannot be read has few fields, and `filled` says why."""
     head, survey = head_of(text), Survey()
     with suppress(Refusal):
@@ -28,11 +30,12 @@ def compose_template(stem: str, text: str, catalogue: str = "", commit: str = ""
         title=head.title or stem[:1].upper() + stem[1:].replace("-", " "),
         about=head.slogan,
         text=text,
-        fields=tuple(_fields(stem, survey, foreign=bool(catalogue))),
+        fields=tuple(_fields(stem, survey, foreign=bool(catalogue), coolify=coolify)),
         group=head.group,
         head=head,
         catalogue=catalogue,
         commit=commit,
+        coolify=coolify,
     )
 
 
@@ -46,12 +49,12 @@ def address_field(port: WebPort) -> str:
     return f"address_{port.service.lower().replace('-', '_')}_{port.port}"
 
 
-def default_of(setting: Setting, *, foreign: bool) -> str:
+def default_of(setting: Setting, *, coolify: bool) -> str:
     """Return the default as it is written. Coolify reads the text after `:?` as one, and compose as a message."""
-    return setting.default or (setting.message if foreign else "")
+    return setting.default or (setting.message if coolify else "")
 
 
-def _fields(stem: str, survey: Survey, *, foreign: bool) -> Iterator[Field]:
+def _fields(stem: str, survey: Survey, *, foreign: bool, coolify: bool) -> Iterator[Field]:
     yield Field(
         name=NAME,
         label="Name",
@@ -75,7 +78,7 @@ def _fields(stem: str, survey: Survey, *, foreign: bool) -> Iterator[Field]:
             name=variable, label=variable, kind=Kind.GENERATED, description=_OWN_SECRET, category=MORE
         )
     for variable, setting in survey.settings.items():
-        default = default_of(setting, foreign=foreign)
+        default = default_of(setting, coolify=coolify)
         # The value of a field may name a secret. So a default with `$` must never become one.
         is_plain = "$" not in default and default == printable(default)
         required = setting.required and not default
@@ -84,7 +87,7 @@ def _fields(stem: str, survey: Survey, *, foreign: bool) -> Iterator[Field]:
             label=variable,
             default=default if is_plain else "",
             example="" if is_plain else printable(default),
-            description="" if foreign else printable(setting.message),
+            description="" if coolify else printable(setting.message),
             required=required,
             category="" if required else MORE,
         )

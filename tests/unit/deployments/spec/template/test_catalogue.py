@@ -86,6 +86,17 @@ def test_another_repository_cannot_take_the_name_of_a_catalogue(add, tmp_path: P
         source_add(settings.DMS_HOME.path(OWN), address.replace("/apps/", "/fork/apps/"))
 
 
+def test_a_message_is_a_default_only_in_the_folder_of_coolify(add) -> None:
+    text = "services:\n  a: {image: a, environment: ['A=${DB_PASSWORD:?must be set}']}\n"
+    ada = person()
+    add({"templates/compose/db.yaml": text})
+    assert "A=must be set" in call(ada, "plan/template", Name="db")["Ensemble"]
+    add({"plain/db.yaml": text}, "#main:plain")
+    field = template_named(settings.DMS_HOME.path(OWN), "db").fields[-1]
+    assert (field.required, field.default, field.description) == (True, "", "must be set")
+    assert "DB_PASSWORD" in call(ada, "plan/template", 400, Name="db")["detail"]
+
+
 def test_a_plan_makes_no_secret_and_takes_no_address() -> None:
     ada = person()
     assert call(ada, "plan", Ensemble=text_for(ada))["placeable"]

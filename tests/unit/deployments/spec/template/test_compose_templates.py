@@ -71,7 +71,7 @@ def compose(more: str = "", **services: dict[str, object]) -> str:
 
 
 def text_of(text: str, stem: str = "app", catalogue: str = "apps", **values: str) -> str:
-    template = compose_template(stem, text, catalogue)
+    template = compose_template(stem, text, catalogue, coolify=bool(catalogue))
     return filled(
         template,
         template.defaults | values,
