@@ -104,15 +104,11 @@ def _refusal(
     )
 
 
-def parse(text: str | bytes, *, filename: str = "", numbers: Numbers = NUMBERS) -> Parsed:
-    """Return the ensemble in `text` (YAML or JSON), or what is wrong with it. No text makes it raise an exception.
-
-    `filename` is put before each path of a message, for callers that read several files.
-    """
+def parse(text: str | bytes, *, numbers: Numbers = NUMBERS) -> Parsed:
+    """Return the ensemble in `text` (YAML or JSON), or what is wrong with it. No text makes it raise an exception."""
     report = Report()
     root = load(text, report, numbers=numbers)
-    parsed = _parsed(root, report, numbers)
-    return _with_name(parsed, filename) if filename else parsed
+    return _parsed(root, report, numbers)
 
 
 def has_schedule(text: str) -> bool:
@@ -134,17 +130,6 @@ def parse_document(document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS
         report.error("", Mark(), f"the document has more than {most}", "split the ensemble")
         return Parsed(None, tuple(report.errors))
     return _parsed(root, report, numbers)
-
-
-def _with_name(parsed: Parsed, filename: str) -> Parsed:
-    def renamed(problems: tuple[Problem, ...]) -> tuple[Problem, ...]:
-        return tuple(
-            Problem(f"{filename}:{item.path}", item.line, item.column, item.message, item.hint)
-            for item in problems
-        )
-
-    told = Effects(renamed(parsed.effects.idle), renamed(parsed.effects.refused))
-    return replace(parsed, errors=renamed(parsed.errors), warnings=renamed(parsed.warnings), effects=told)
 
 
 def _parsed(root: Tree | None, report: Report, numbers: Numbers) -> Parsed:

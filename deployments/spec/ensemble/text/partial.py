@@ -46,7 +46,5 @@ def only_changed(text: str, deployed: str, services: Collection[str]) -> str:
                     one for one in node.get("ports", ()) if one.get("allocation", here[0]) in here
                 ]
     top["nodes"] = nodes
-    if "edges" in top:
-        top["edges"] = [edge for edge in top["edges"] if set(edge["nodes"]) <= set(nodes)]
     # The first line says that the text comes from a compose file, which counts when versions are compared.
     return f"{text.splitlines()[0]}\n{yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=1_000)}"

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import functools
 import json
-import os
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -25,12 +24,10 @@ import yaml
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Reason, Refusal
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import Mark, Report
 from deployments.spec.ensemble.text.scalars import NotFinite
 from deployments.spec.ensemble.text.scalars import resolve as scalar_value
-from deployments.spec.ensemble.text.source import decode
 from deployments.spec.formats.repository import is_address
 
 # `{{ end }}` and `{{ else }}` close blocks of Go templates, which commands such as `docker inspect -f` take.
@@ -101,11 +98,6 @@ def marks_of(text: str) -> list[tuple[Mark, str, str]]:
             for found in pattern.finditer(line):
                 marks.append((Mark(number, found.start() + 1), *_unfilled(found[0], found[1])))
     return marks[:200]
-
-
-def fill(text: str, values: Mapping[str, str]) -> str:
-    """Return the template `text` with the values of its `{{ name }}` marks; marks without a value stay."""
-    return _BRACES.sub(lambda found: values.get(found[1], found[0]), text)
 
 
 Source = Callable[[str], str | None]
@@ -258,28 +250,3 @@ def sources_of(folder: Path, environ: Mapping[str, str], packed: Source | None =
         return UNPACKED if is_address(key) or (folder / key).exists() else None
 
     return {"env": environ.get, "file": file, "folder": packed or there}
-
-
-def resolve_text(text: str | bytes, folder: Path, environ: Mapping[str, str] | None = None) -> str:
-    """Return the ensemble's text with placeholders resolved from `folder` and the environment.
-
-    Raise the Refusal `unresolved_placeholder` with every placeholder that has no value.
-    """
-    report = Report()
-    decoded = decode(text, report, max_bytes=NUMBERS.ensemble_max_bytes)
-    if decoded is not None:
-        decoded = resolve_placeholders(
-            decoded, report, sources_of(folder, os.environ if environ is None else environ)
-        )
-    if decoded is None or report.errors:
-        first = report.errors[0]
-        raise Refusal(
-            "unresolved_placeholder" if decoded is not None else "invalid_ensemble",
-            f"line {first.line}: {first.message}",
-            hint=first.hint,
-            reasons=tuple(
-                Reason("placeholder", f"line {error.line}: {error.message}", hint=error.hint)
-                for error in report.errors
-            ),
-        )
-    return decoded

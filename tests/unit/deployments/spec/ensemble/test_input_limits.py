@@ -12,11 +12,11 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble import limits, parse
-from deployments.spec.ensemble.text.placeholders import resolve_text
 from deployments.spec.template.compose.filling import verdict_of
 from deployments.spec.template.compose.form import compose_template
 from deployments.spec.template.services import FILES_MAX
 from deployments.spec.translate import translate
+from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 from workers.executors.docker.rules.dockerfile import Unbuildable, needed, stages_of
 

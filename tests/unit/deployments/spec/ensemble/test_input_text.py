@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.container.rules import tree
 from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.text.placeholders import resolve_text
 from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.template.library import templates
 from deployments.spec.template.rules import fill, read
@@ -23,6 +22,7 @@ from deployments.spec.translate import translate
 from dmsweb.cli.files.compose import FILES_MAX, converted, lister
 from dmsweb.cli.run.run import literal
 from dmsweb.cli.run.single import Single, variables
+from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 
 PIECES = ["{{ name }}", "{$name}", "${HOME}", "$${A}", "${A:-${B}}", "$", "{", "}", "${", "x", "#", '"', "\\"]

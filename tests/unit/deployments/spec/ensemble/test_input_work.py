@@ -15,11 +15,11 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import Requested
 from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.text.placeholders import resolve_text
 from deployments.spec.template.rules import read, template
 from deployments.spec.translate import translate
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.storage.secret.rules.registries import registries_in
+from tests.support.placeholders import resolve_text
 from workers.executors.docker.rules.dockerfile import Step, Unbuildable, line_of, stages_of
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.text.placeholders import resolve_text
+from tests.support.placeholders import resolve_text
 
 
 def resolved(text: str, folder: Path, **environ: str) -> str:

@@ -8,7 +8,8 @@ import pytest
 
 from deployments.spec.ensemble import Parsed, parse, parse_document
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
-from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED, fill
+from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
+from deployments.spec.template.rules import MARK
 
 ROOT = Path(__file__).resolve().parents[5]
 SAMPLES = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared") / "ensembles"
@@ -86,7 +87,8 @@ def test_template_names_each_unfilled_mark():
 def test_template_filled_from_its_forms_defaults_is_valid():
     form = json.loads((SAMPLES / "template_n8n.form.json").read_text())
     values = {name: str(field["default"]) for name, field in form["fields"].items()}
-    text = fill((SAMPLES / "template_n8n.yaml").read_text(), values | {"peer_id": ""})
+    values["peer_id"] = ""
+    text = MARK.sub(lambda mark: values[mark[1]], (SAMPLES / "template_n8n.yaml").read_text())
     parsed = parse(text)
     assert parsed.errors == ()
     assert parsed.ensemble is not None

@@ -19,13 +19,14 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import Claim
 from deployments.spec.ensemble import limits, parse, secrets
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.text.placeholders import held, resolve_text
+from deployments.spec.ensemble.text.placeholders import held
 from deployments.spec.template.compose.commands import through_shell
 from deployments.spec.template.compose.filling import filled, verdict_of
 from deployments.spec.template.compose.form import compose_template
 from deployments.spec.template.compose.head import head_of
 from deployments.spec.translate.project.interpolation import Unclear, interpolate, uses_in
 from deployments.storage.secret.rules.generated import is_generated, value_for
+from tests.support.placeholders import resolve_text
 
 PIECES = [
     "$",
