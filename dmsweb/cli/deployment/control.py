@@ -10,7 +10,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.states import Desired
+from deployments.rules.states import TERMINAL, Desired
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.versions import update_cancelled
 from dmsweb.cli.common import answers
@@ -28,7 +28,7 @@ from dmsweb.cli.deployment.project import (
     refuse_anothers,
 )
 from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
-from dmsweb.cli.deployment.waiting import TERMINAL, events_so_far, rest, tell_end
+from dmsweb.cli.deployment.waiting import events_so_far, rest, tell_end
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import ACTIONS, word_of
 

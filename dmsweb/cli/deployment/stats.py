@@ -11,11 +11,11 @@ from typing import Final
 
 import click
 
+from deployments.rules.states import TERMINAL
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.waiting import TERMINAL
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import word_of
 

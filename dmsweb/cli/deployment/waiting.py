@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TERMINAL
 from deployments.spec.formats.results import lost
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
         unwell: list[answers.Allocation]
 
 
-TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
 # A service that ended so often in a row before it was up is no longer waited for. Its pauses are 8 s long by then.
 EARLY_ENDS_MAX = 4

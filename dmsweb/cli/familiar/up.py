@@ -11,6 +11,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TERMINAL
 from dmsweb.cli.accounts.price import agreed
 from dmsweb.cli.change.following import How
 from dmsweb.cli.change.scale import counts_of
@@ -19,7 +20,7 @@ from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import meant
 from dmsweb.cli.deployment.services import UNENDED, instances
-from dmsweb.cli.deployment.waiting import TERMINAL, last_lines, rest
+from dmsweb.cli.deployment.waiting import last_lines, rest
 from dmsweb.cli.familiar.deployed import Deployed
 
 WAIT_S = 900.0

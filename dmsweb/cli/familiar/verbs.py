@@ -7,6 +7,7 @@ import time
 import click
 
 from capabilities.rules.version import version as own_version
+from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.completion import deployments_argument
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.options import Seconds
@@ -14,7 +15,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.services import instances
 from dmsweb.cli.deployment.show import everything, state_word
-from dmsweb.cli.deployment.waiting import TERMINAL, rest
+from dmsweb.cli.deployment.waiting import rest
 from dmsweb.cli.help.text import help_of_all
 
 

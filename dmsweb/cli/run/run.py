@@ -42,7 +42,7 @@ OF_ITS_OWN = frozenset(
 )
 OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
-ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
+ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 
 
 @verb(

@@ -13,11 +13,12 @@ from typing import Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TERMINAL
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC, terminal_members
-from dmsweb.cli.deployment.waiting import TERMINAL, rest
+from dmsweb.cli.deployment.waiting import rest
 from dmsweb.cli.files.results import Results
 from dmsweb.cli.files.stdin import NOT_YET, OVER, Feeder
 from dmsweb.cli.run.follower import Follower
