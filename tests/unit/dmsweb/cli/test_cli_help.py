@@ -7,6 +7,7 @@ import shlex
 import click
 import pytest
 
+from dmsweb.cli.cost.contract import _asked
 from dmsweb.cli.help.table import ALIASES, NOUNS, SIDEBAR, TAUGHT, VERBS
 from dmsweb.cli.help.text import chapters, contexts_below, entries, examples_of, options_of
 from dmsweb.cli.main import cli, run
@@ -81,6 +82,16 @@ def test_every_example_parses(tmp_path, monkeypatch):
         except click.UsageError as fault:
             wrong.append(f"{line}: {fault.format_message()}")
     assert not wrong, "\n".join(wrong)
+
+
+def test_no_entry_has_more_examples_than_the_help_shows():
+    assert [key for key, lines in entries().examples.items() if len(lines) > 2] == []
+
+
+def test_the_example_of_a_contract_has_all_terms_that_one_needs():
+    command = COMMANDS["dms contract new"].command
+    given = command.make_context("new", shlex.split(entries().examples["contract new"][0])).params
+    assert _asked(given).request()
 
 
 def test_a_long_list_of_options_has_groups_and_no_rest():
