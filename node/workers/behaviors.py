@@ -79,8 +79,8 @@ def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResp
     lifetime = timedelta(hours=request.hours)
     row, link, warnings = worker_invite(call, name=request.node, lifetime=lifetime, host=request.host)
     name = f" --node {request.node}" if request.node else ""
-    # Where the site is a service, its further machines become services, too.
-    verb = "sudo dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"
+    # Where the site is a service, its further machines become services, too. They have only a checkout so far.
+    verb = "sudo ./dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"
     return WorkerInviteResponse(
         id=row.pk,
         command=f"{verb}{name} --join '{link.text()}'",

@@ -24,6 +24,7 @@ from node.peers.rules.invitations import Link
 from node.peers.services import invitations
 from node.workers import rules
 from node.workers import services as workers
+from node.workers.behaviors import WorkerInviteRequest, workers_invite
 from node.workers.services import REDEEM, worker_invite, worker_redeem
 
 pytestmark = pytest.mark.django_db
@@ -170,3 +171,10 @@ def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: py
     with pytest.raises(Refusal) as refused:
         invitations.read(link.text())
     assert "./dms worker --join" in refused.value.hint
+
+
+def test_a_service_prints_the_command_of_a_checkout(
+    host: Call, settings: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(settings.DMS_HOME), "of_service", True)
+    assert workers_invite(host, WorkerInviteRequest()).command.startswith("sudo ./dms install --join ")
