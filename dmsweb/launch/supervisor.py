@@ -184,6 +184,8 @@ class Supervisor:
             if standing := election.standing():
                 _log(f"{time.strftime('%F %T')} this machine is {standing}")
                 return standing
+            if election.hands_over:  # the role had ended before this host heard of its successor
+                self._resign(election)
             if election.trouble not in ("", said):
                 self.report.say(progress=(said := election.trouble))
             if self._fence is None and (election.trouble or self._failed_starts is not None):
@@ -231,10 +233,14 @@ class Supervisor:
         if role.standing is not None:
             self._listen_end()
         if self._election is not None and resigns:
-            self._end([self._election.elector], ANSWER_S)
-            self._election.forget()
+            self._resign(self._election)
         self.children, self.ready, self._role, self._preparing = [], False, None, None
         self._describe(role)
+
+    def _resign(self, election: Election) -> None:
+        """Have the elector release the lease. No process of the leader may run any more."""
+        self._end([election.elector], ANSWER_S)
+        election.forget()
 
     def _start(self, role: Role) -> None:
         for file in (

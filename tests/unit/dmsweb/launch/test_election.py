@@ -1,0 +1,39 @@
+"""What a supervisor without a role does with the news of its elector."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from unittest.mock import Mock
+
+import pytest
+
+from dmsweb.home import Home
+from dmsweb.launch.hosts import membership
+from dmsweb.launch.hosts.election import Election, Outcome
+from dmsweb.launch.supervisor import Asked, Supervisor
+from node.hosts.rules.lease import now_s
+
+
+@pytest.fixture
+def supervisor(tmp_path):
+    """A supervisor that starts no process, and stops when it would wait."""
+    (home := Home(tmp_path)).create()
+    membership.write(home, membership.Membership())
+    found = Supervisor(home, Asked(joins=True), Mock())
+    found._election = election = Election(home, membership.Membership(), {})
+    election.elector = Mock()
+    found._look_after, found._wait = Mock(), found._ask_to_stop
+    with found._wake_reader, found._wake_writer, election._reader, election._writer:
+        yield found
+
+
+def tell(supervisor, outcome):
+    supervisor._election._writer.send(json.dumps(asdict(outcome)).encode())
+    return supervisor._election.elector
+
+
+def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(supervisor):
+    elector = tell(supervisor, Outcome(term=3, until_s=now_s() + 60, hands_over=True))
+    assert supervisor._next_role() is None
+    elector.terminate.assert_called_once()
