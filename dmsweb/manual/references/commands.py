@@ -12,6 +12,7 @@ import click
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.help.text import chapters, contexts_below, options_of
 from dmsweb.cli.main import cli
+from dmsweb.manual.references.tables import table
 
 INTRODUCTION = """\
 # Commands
@@ -33,8 +34,8 @@ def commands_page() -> str:
         blocks.append(f"## {title}")
         for context in sorted(contexts, key=lambda one: one.info_name == "compose"):
             blocks += _command(context, "###", seen)
-    aliases = [f"| `{name}` | `{taught}` |" for name, taught in ALIASES.items()]
-    blocks += ["## Other names", ALIASES_ABOUT, "\n".join(["| name | see |", "|---|---|", *aliases])]
+    aliases = [(f"`{name}`", f"`{taught}`") for name, taught in ALIASES.items()]
+    blocks += ["## Other names", ALIASES_ABOUT, table(("name", "see"), aliases)]
     return "\n\n".join(filter(None, blocks)) + "\n"
 
 
@@ -57,8 +58,8 @@ def _command(context: click.Context, heading: str, seen: dict[click.Command, str
 
 def _table(title: str, options: list[tuple[str, str]]) -> str:
     cells = [(f"`{names}`", _escaped(about)) for names, about in options]
-    rows = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in cells]
-    return "\n".join([f"| {title} | effect |", "|---|---|", *rows]) if rows else ""
+    rows = [[cell.replace("|", r"\|") for cell in row] for row in cells]
+    return table((title, "effect"), rows) if rows else ""
 
 
 def _paragraphs(text: str) -> Iterator[str]:

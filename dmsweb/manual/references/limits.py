@@ -14,7 +14,8 @@ INTRODUCTION = """\
 [variable](environment.md)."""
 FILES = """\
 The size of a file holds for an ensemble, also with its placeholders resolved or as the translation of a project. It
-holds for a compose file, a file of variables, a Dockerfile and a file of a template, too."""
+holds for a compose file and a file of variables, too. A Dockerfile and a file of a template have at most 1 MiB,
+whatever the variable says."""
 # The readers of single members have these. test_input_limits.py holds each against its reader.
 OF_MEMBERS = (
     (200, "errors that are listed"),
