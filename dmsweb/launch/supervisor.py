@@ -157,6 +157,11 @@ class Supervisor:
                 return WorkerRole(self.home, LOOPBACK, 0, name=self.asked.name)
             return SiteRole(self.home, self.asked.bind, self._listen(self.asked.bind, self.asked.port))
         standing, own = self._standing_await(election), election.membership
+        if election.one_host:
+            self._resign(election)
+            membership.file_of(self.home).unlink(missing_ok=True)
+            self._election = None
+            return self._next_role()
         if isinstance(standing, Leading):
             return SiteRole(self.home, own.bind, self._listen(own.bind, own.port), standing)
         self._listen_end()
@@ -184,6 +189,8 @@ class Supervisor:
             if standing := election.standing():
                 _log(f"{time.strftime('%F %T')} this machine is {standing}")
                 return standing
+            if election.one_host:
+                break
             if election.hands_over:  # the role had ended before this host heard of its successor
                 self._resign(election)
             if election.trouble not in ("", said):

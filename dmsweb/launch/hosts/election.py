@@ -32,7 +32,7 @@ class Outcome:
     """The result of one look at the lease.
 
     This host leads in `term` until `until_s`, or another one leads at `leader_url`, or the lead is `vacant`. With only
-    `trouble`, nothing new is known.
+    `trouble`, nothing new is known. `one_host` tells a worker node that its site has no lease any more.
     """
 
     term: int = 0
@@ -41,6 +41,7 @@ class Outcome:
     leader_url: str = ""
     leader_broker: str = ""
     vacant: bool = False
+    one_host: bool = False
     trouble: str = ""
 
 
@@ -92,6 +93,11 @@ class Election:
     def hands_over(self) -> bool:
         """Whether this host is asked to let another one lead, and may still act meanwhile."""
         return self._outcome.hands_over and now_s() < self._outcome.until_s
+
+    @property
+    def one_host(self) -> bool:
+        """Whether the site of this worker node has a single host again, as it has after a restore."""
+        return self._outcome.one_host
 
     def standing(self) -> Leading | Following | None:
         """Read the elector's news, and return what this machine may be now."""

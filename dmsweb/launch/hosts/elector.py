@@ -92,6 +92,8 @@ class Elector:
     def _read(self) -> Outcome:
         connection = self._connected()
         row = connection.execute(READ).fetchone()
+        if row is None and self._candidate is None:
+            return Outcome(one_host=True)
         if row is None:
             return Outcome(trouble="the database in DATABASE_URL has no site with several hosts")
         lease = Lease(*row)

@@ -11,6 +11,8 @@ import pytest
 from dmsweb.home import Home
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.election import Election, Outcome
+from dmsweb.launch.hosts.elector import Elector
+from dmsweb.launch.roles import WorkerRole
 from dmsweb.launch.supervisor import Asked, Supervisor
 from node.hosts.rules.lease import now_s
 
@@ -37,3 +39,12 @@ def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(sup
     elector = tell(supervisor, Outcome(term=3, until_s=now_s() + 60, hands_over=True))
     assert supervisor._next_role() is None
     elector.terminate.assert_called_once()
+
+
+@pytest.mark.parametrize("peer_id", ["", "of a host"])
+def test_after_a_restore_only_a_worker_node_goes_on_without_a_lease(supervisor, peer_id):
+    elector = Elector(Mock(), peer_id, "", "")
+    elector._connection = Mock(execute=lambda _: Mock(fetchone=lambda: None))
+    tell(supervisor, elector.look())
+    assert isinstance(supervisor._next_role(), WorkerRole) is (not peer_id)
+    assert membership.file_of(supervisor.home).exists() is bool(peer_id)
