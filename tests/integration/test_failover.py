@@ -47,6 +47,7 @@ def test_a_former_leader_loses_its_sessions_and_gets_no_new_ones(url, monkeypatc
         elector.execute("CREATE TABLE node_leadership AS SELECT 4 AS term")
         with connection_to(monkeypatch, url) as former:
             former.cursor().execute("SELECT 1")
+            assert elector.execute(END_FORMER, [3]).fetchall() == []  # a leader that was frozen
             assert elector.execute(END_FORMER, [4]).fetchall() == []
             elector.execute("UPDATE node_leadership SET term = 5")
             assert elector.execute(END_FORMER, [5]).fetchall() == [(True,)]

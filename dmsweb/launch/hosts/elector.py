@@ -38,7 +38,7 @@ RENEW = "UPDATE node_leadership SET counter = counter + 1 WHERE term = %s RETURN
 RELEASE = "UPDATE node_leadership SET counter = counter + 1, released = true WHERE term = %s"
 END_FORMER = f"""
 SELECT pg_terminate_backend(pid) FROM pg_locks
-WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid <> %s::integer::oid
+WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid < %s::integer::oid
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
 """  # noqa: S608 - the only inserted value is a constant
 
