@@ -79,7 +79,7 @@ def lead_begin() -> Node:
         register(node)
         Node.objects.filter(pk=node.pk).update(release=release())
         leader_announce(node, timezone.now())
-    elif _has_several():
+    elif has_several():
         is_host = Host.objects.filter(node=node).exists()
         if is_host:  # the machine failed between the rows and the file, or its home is an older copy
             membership.write(settings.DMS_HOME, _first(node))
@@ -92,7 +92,7 @@ def lead_begin() -> Node:
 
 def unelected_refuse() -> None:
     """Refuse a process of the site that no supervisor would stop when another host leads."""
-    if not on_worker_node() and _has_several():
+    if not on_worker_node() and has_several():
         hint = f"start this host with {DMS} up"
         raise Refusal(
             "not_elected", "a site with several hosts needs their supervisors", status=503, hint=hint
@@ -101,11 +101,12 @@ def unelected_refuse() -> None:
 
 def leader_follow() -> None:
     """Tell the supervisor of a worker node that the site's Redis now moves with its leader."""
-    if not membership.file_of(settings.DMS_HOME).exists() and _has_several():
+    if not membership.file_of(settings.DMS_HOME).exists() and has_several():
         membership.write(settings.DMS_HOME, Membership())
 
 
-def _has_several() -> bool:
+def has_several() -> bool:
+    """Say whether the database is that of a site with several hosts, whatever this home knows of it."""
     try:
         return connection.vendor == "postgresql" and Leadership.objects.exists()
     except DatabaseFault:  # a web process waits for the tables

@@ -71,7 +71,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         key, first_start = key_ensure(progress)
         node = node_ensure(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
         # The other machines follow this release, so it must be that of the site that runs.
-        if own_term() or not (beside_supervisor() or membership.read(home)):
+        if own_term() or not (beside_supervisor() or membership.read(home) or hosts.has_several()):
             Node.objects.filter(pk=node.pk).update(release=release())
         password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         roles_ensure()

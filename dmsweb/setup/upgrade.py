@@ -18,6 +18,7 @@ from dmsweb.database import schema
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import refuse_other_home
+from dmsweb.setup.hosts import has_several
 from node.hosts.rules.lease import own_term
 
 COPY = "before-change"
@@ -38,8 +39,8 @@ def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
             schema.refuse_newer()
         refuse_other_home()
         if not current and schema.pending():
-            if membership.read(home) and not own_term():
-                hint = f"stop the other hosts, and start this one with {DMS} up"
+            if not own_term() and (membership.read(home) or has_several()):
+                hint = f"stop all hosts but one, and start that one with {DMS} up"
                 raise Refusal(
                     "not_elected", "only the leader may change the site's tables", status=409, hint=hint
                 )

@@ -40,8 +40,13 @@ def main(what: str, argument: str) -> None:
 
 
 def _save(folder: str) -> None:
+    from capabilities.rules.refusal import Refusal
     from dmsweb.backup.databases import snapshot
+    from dmsweb.setup.hosts import has_several
 
+    # The service could not start, and to go back to the copy would undo what the hosts have written meanwhile.
+    if has_several():
+        raise Refusal("not_elected", "the site has several hosts, and this home has no part in that")
     shutil.rmtree(folder, ignore_errors=True)
     Path(folder).mkdir(mode=0o700, parents=True)
     snapshot(Path(folder))

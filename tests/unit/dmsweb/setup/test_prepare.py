@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import stat
 import uuid
+from pathlib import Path
 
 import pytest
 from django.conf import settings
@@ -13,8 +14,12 @@ from capabilities.key import custody
 from capabilities.key.rules import keystore
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import KeyType
+from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user, is_root
 from dmsweb.accounts.models import User
+from dmsweb.database import schema
+from dmsweb.launch.service import site_data
+from dmsweb.setup import hosts, upgrade
 from dmsweb.setup.prepare import prepare
 from node.models import Node
 
@@ -50,3 +55,19 @@ def test_everything_is_made_once_and_kept_private() -> None:
     assert again.admin_password is None
     assert again.keys == first.keys
     assert (Node.objects.count(), User.objects.count()) == (1, 1)
+
+
+def test_a_first_host_that_has_left_changes_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    selectors.forget()
+    prepare(lambda text: None)
+    Node.objects.update(release="of the leader")
+    for module in (hosts, upgrade):
+        monkeypatch.setattr(module, "has_several", lambda: True)
+    prepare(lambda text: None)
+    assert Node.objects.get().release == "of the leader"
+    monkeypatch.setattr(schema, "is_current", lambda: False)
+    monkeypatch.setattr(schema, "pending", lambda: True)
+    with pytest.raises(Refusal, match="only the leader"):
+        prepare(lambda text: None)
+    with pytest.raises(Refusal, match="several hosts"):
+        site_data._save(str(tmp_path / "copy"))
