@@ -43,13 +43,20 @@ def _save(folder: str) -> None:
     from capabilities.rules.refusal import Refusal
     from dmsweb.backup.databases import snapshot
     from dmsweb.setup.hosts import has_several
+    from dmsweb.setup.upgrade import DRAFT
 
     # The service could not start, and to go back to the copy would undo what the hosts have written meanwhile.
     if has_several():
         raise Refusal("not_elected", "the site has several hosts, and this home has no part in that")
-    shutil.rmtree(folder, ignore_errors=True)
-    Path(folder).mkdir(mode=0o700, parents=True)
-    snapshot(Path(folder))
+    draft = Path(folder).with_name(DRAFT)
+    shutil.rmtree(draft, ignore_errors=True)
+    draft.mkdir(mode=0o700, parents=True)
+    try:
+        snapshot(draft)
+        shutil.rmtree(folder, ignore_errors=True)
+        draft.rename(folder)
+    finally:
+        shutil.rmtree(draft, ignore_errors=True)
 
 
 def _load(folder: str) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+from unittest.mock import Mock
 
 import pytest
 
+from dmsweb.launch.service import site_data
 from dmsweb.setup import upgrade
 
 pytestmark = pytest.mark.django_db(databases="__all__")
@@ -37,3 +39,13 @@ def test_a_whole_copy_replaces_the_earlier_one(folder, monkeypatch):
     upgrade._copy(folder, lambda text: None)
     assert list(folder.parent.iterdir()) == [folder]
     assert (folder / "dms.sqlite3").read_text() == "new"
+
+
+def test_a_service_keeps_the_earlier_copy_until_the_new_one_is_whole(folder, monkeypatch):
+    monkeypatch.setattr("dmsweb.backup.databases.snapshot", Mock(side_effect=OSError))
+    with pytest.raises(OSError):
+        site_data._save(str(folder))
+    assert (folder / "dms.sqlite3").read_text() == "earlier"
+    monkeypatch.setattr("dmsweb.backup.databases.snapshot", lambda into: (into / "new").touch())
+    site_data._save(str(folder))
+    assert sorted(folder.parent.rglob("*")) == [folder, folder / "new"]
