@@ -120,8 +120,8 @@ def recent_upgrade(now: datetime) -> tuple[str, datetime] | None:
 
 def upgrade_note(home: Home, now: datetime) -> None:
     """Write down which steps apply, or remove the note if there was no recent upgrade."""
+    home.path(*NOTE).unlink(missing_ok=True)
     if (upgrade := recent_upgrade(now)) is None:
-        home.path(*NOTE).unlink(missing_ok=True)
         return
     release, upgraded_at = upgrade
     signs: dict[str, list[str]] = {}

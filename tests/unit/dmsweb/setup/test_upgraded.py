@@ -83,3 +83,11 @@ def test_the_steps_go_after_a_while(home: Home) -> None:
 def test_a_move_to_another_database_is_no_upgrade(home: Home) -> None:
     upgrade(FIRST)
     assert told(home) == []
+
+
+def test_each_start_looks_again(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DMS_QUEUE_MAX", "10")
+    upgrade(LACKED["0.1"])
+    assert "DMS_QUEUE_MAX" in str(told(home))
+    monkeypatch.delenv("DMS_QUEUE_MAX")
+    assert "DMS_QUEUE_MAX" not in str(told(home))
