@@ -25,7 +25,7 @@ from workers.transport.https import Https
 TIMEOUT_S = 20.0
 
 
-def redeem(text: str, progress: Callable[[str], object], home: Home | None = None) -> Shared:
+def redeem(text: str, progress: Callable[[str], object], home: Home) -> Shared:
     """Return the addresses that the site shares with this machine. Raises Refusal if the link or the site refuses.
 
     If the link invites a host, `home` gets the site's keys.
@@ -42,7 +42,7 @@ def redeem(text: str, progress: Callable[[str], object], home: Home | None = Non
     progress(f"asking {link.name} at {link.addresses[0]}")
     given = rules.unseal(_ask(link, rules.public_hex(key)), key, link.holder)
     site = Shared(str(given["database_url"]), str(given["redis_url"]), host_did=link.did)
-    if home is not None and "host" in given:
+    if "host" in given:
         kit_unpack(home, given["host"], site)
     return site
 

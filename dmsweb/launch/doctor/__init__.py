@@ -23,13 +23,13 @@ from dmsweb.launch.doctor import (
 from dmsweb.launch.doctor.check import Check
 
 
-def examine(home: Home, *, port: int | None = None) -> list[Check]:
-    """Run every check. `port` is where the site listens or would listen."""
+def examine(home: Home) -> list[Check]:
+    """Run every check."""
     checks: list[Callable[[], Check | None]] = [
         host.python,
         host.broker,
         lambda: host.disk(home),
-        lambda: host.port(home, port),
+        lambda: host.port(home),
         host.memory,
         lambda: host.priority(home),
         host.clock,

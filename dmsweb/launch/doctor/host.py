@@ -102,7 +102,7 @@ def disk(home: Home) -> Check:
     )
 
 
-def port(home: Home, wanted: int | None) -> Check:
+def port(home: Home) -> Check:
     """Check whether the site's port is free."""
     site = table.read_json(home.path("run", "site.json"))
     if site and table.running_pid(home):
@@ -110,7 +110,7 @@ def port(home: Home, wanted: int | None) -> Check:
     if urls := members.site_urls(home):
         return Check("ports", True, f"the site listens at {' and '.join(urls)}")
     asked = os.environ.get("DMS_PORT", "")
-    wanted = wanted or (int(asked) if asked.isdecimal() else None)
+    wanted = int(asked) if asked.isdecimal() else None
     number = wanted or int(table.read_json(home.path("run", "last.json")).get("port", 8765))
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

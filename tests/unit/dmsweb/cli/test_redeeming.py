@@ -80,6 +80,6 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
         with listening(key, settings.DMS_HOME.path("tls")) as address:
             monkeypatch.setenv("DMS_ADVERTISE", address)
             _, link, _ = worker_invite(call, name="two", lifetime=timedelta(hours=1))
-            assert redeem(link.text(), print) == Shared(**GIVEN, host_did=host.did)
+            assert redeem(link.text(), print, settings.DMS_HOME) == Shared(**GIVEN, host_did=host.did)
     finally:
         custody.forget()

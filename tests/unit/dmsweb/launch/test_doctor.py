@@ -141,8 +141,8 @@ def test_a_taken_port_is_found(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         table.write_json(home.path("run", "last.json"), {"port": port})
-        assert not host.port(home, None).ok
-    assert host.port(home, None).ok
+        assert not host.port(home).ok
+    assert host.port(home).ok
 
 
 def test_no_redis_stops_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
