@@ -13,8 +13,8 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from fnmatch import fnmatch
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -25,6 +25,8 @@ import httpx
 SAY_EVERY_S: Final = 5.0
 SILENT_S: Final = 60.0
 TRIES: Final = 5
+# What the hub's client keeps in `.cache/huggingface` of its target. A home has its models and token there, too.
+HUB_NOTES: Final = ("download", "trees", ".gitignore", "CACHEDIR.TAG")
 
 
 class Failed(Exception):
@@ -121,12 +123,26 @@ def from_hub(url: str, folder: Path, secret: str, endpoint: str, include: Sequen
     # The question comes first, because a download that fails takes the files of an earlier run for its result.
     commit = hub.repo_info(name, repo_type=kind, revision=revision or None).sha
     print(f"{name} is at the commit {commit}")
-    hub.snapshot_download(
-        name, repo_type=kind, revision=commit, local_dir=folder, allow_patterns=list(include) or None
-    )
-    shutil.rmtree(folder / ".cache" / "huggingface", ignore_errors=True)
-    with suppress(OSError):
-        (folder / ".cache").rmdir()
+    with _notes_removed(folder / ".cache" / "huggingface"):
+        hub.snapshot_download(
+            name, repo_type=kind, revision=commit, local_dir=folder, allow_patterns=list(include) or None
+        )
+
+
+@contextmanager
+def _notes_removed(cache: Path) -> Iterator[None]:
+    """After a whole download, remove those of the client's notes that were not there before its first run."""
+    cache.mkdir(parents=True, exist_ok=True)
+    if not (before := cache / ".before-fetch").exists():
+        before.write_text(" ".join(name for name in HUB_NOTES if os.path.lexists(cache / name)))
+    yield
+    with suppress(OSError):  # another download into this folder has ended first, or the folders have more
+        for name in set(HUB_NOTES).difference(before.read_text().split()):
+            shutil.rmtree(cache / name, ignore_errors=True)
+            (cache / name).unlink(missing_ok=True)
+        before.unlink()
+        cache.rmdir()
+        cache.parent.rmdir()
 
 
 def _inside(folder: Path, name: str) -> Path:
