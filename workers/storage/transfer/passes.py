@@ -76,6 +76,7 @@ class Pass:
         self._batch: list[Piece | tuple[Any, ...]] = []
         self._bytes = self._chars = 0
         self._changed: set[str] = set()
+        self._gone: set[str] = set()
         self.tally = Tally()
         self.turned: Callable[[Entry], Entry] = lambda entry: entry
 
@@ -155,6 +156,8 @@ class Pass:
         for step in batch:
             if isinstance(step, Piece):
                 read = next(told)
+                if read is None:
+                    self._gone.add(step.entry.path)
                 if read is None or read.stamp != step.entry.stamp:
                     self._changed.add(step.entry.path)
                     self.tally.unsteady = True

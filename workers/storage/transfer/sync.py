@@ -59,6 +59,7 @@ class Sync(Pass):
         super().__init__(source, target, SameTimes(), advanced)
         self._delete, self._owner, self._owners = delete, owner, target.hello.root
         self.deleted = 0
+        self._made = ""
         self._await_batch: Callable[[], object] = _nothing
 
     def run(self, *, last: bool, flush: bool = True) -> Tally:
@@ -68,9 +69,28 @@ class Sync(Pass):
         return self.tally
 
     def _change(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[Entry]) -> None:
-        await_earlier = self._await_batch
+        await_earlier, steps = self._await_batch, list(self._revised(steps))
         self._await_batch = self._target.ask_ahead(list[str], "change", steps, self._owners, body=data)
         await_earlier()
+
+    def _revised(self, steps: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        """Yield the steps so that no later sync takes the copy of a file that has changed or gone for whole."""
+        for step in steps:
+            act, path = step[:2]
+            if act == "make":
+                self._made, entry = path, Entry(*step[1:])
+                if entry.kind != "hard" or entry.to not in self._gone:
+                    yield step
+            elif path in self._gone:
+                if act == "write":
+                    yield step
+                elif act == "finish" and path == self._made:
+                    yield "remove", path
+            elif act == "finish" and path in self._changed:
+                entry = Entry(*step[1:])
+                yield act, *entry._replace(mtime_ns=entry.mtime_ns - 1)[:8]
+            else:
+                yield step
 
     def _pages(self, end: End) -> Iterator[list[Entry]]:
         coming = end.ask_ahead(list[Entry], "page")

@@ -268,6 +268,34 @@ def test_a_sync_tells_the_fault_of_any_batch(pair: Pair, size: int) -> None:
         synced(pair)
 
 
+def test_a_sync_leaves_no_zeros_for_files_that_vanish_and_brings_them_when_they_are_back(pair: Pair) -> None:
+    (here := pair.source / "in").mkdir()
+    (pair.target / "in").mkdir()
+    (here / "large").write_bytes(b"1" * 10 * MIB)
+    for name in ("new", "old"):
+        (here / name).write_text("the source")
+    os.link(here / "new", here / "other name")
+    (pair.target / "in/old").write_text("before")
+    synced(pair, lambda target: here.exists() and here.rename(pair.folder / "away"))
+    assert {one.name: one.read_bytes()[:20] for one in (pair.target / "in").iterdir()} == {"old": b"before"}
+    (pair.folder / "away").rename(here)
+    synced(pair)
+    assert described(pair.target / "in") == described(here)
+
+
+def test_a_sync_brings_a_file_again_that_has_changed_and_kept_its_time(pair: Pair) -> None:
+    (large := pair.source / "large").write_bytes(b"1" * 10 * MIB)
+    time_ns = large.stat().st_mtime_ns
+
+    def change(target: End) -> None:
+        overwrite(large, 0, b"2")
+        os.utime(large, ns=(time_ns, time_ns))
+
+    synced(pair, change)
+    synced(pair)
+    assert (pair.target / "large").read_bytes()[:2] == b"21"
+
+
 def test_only_one_program_writes_to_a_copy(pair: Pair) -> None:
     with ExitStack() as stack, pytest.raises(Fault, match="another connection"):
         for _ in range(2):
