@@ -281,4 +281,18 @@ class Bidder:
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
         if time_is_up(facts, now) or not (outage or may_wait):
             lines = concluded(ensemble, nodes, lines)
-        return Unplaced(nodes, tuple(lines), may_wait, outage)
+        return Unplaced(nodes, tuple(lines), may_wait, outage, elsewhere=self._elsewhere(facts, nodes))
+
+    def _elsewhere(self, facts: Facts, nodes: tuple[str, ...]) -> tuple[str, ...]:
+        """Return those of these ensemble nodes that wake, may leave, and would get a bid from another node here."""
+        homes = {one.node: one.machine.id for one in facts.waking if one.fenced and one.node in nodes}
+        if not homes:
+            return ()
+        deployment, ensemble = self._deployment, ensemble_now(self._deployment)
+        requested, demand = request_of(deployment, ensemble, list(homes)), bidding.demand_of(ensemble)
+        found = set[str]()
+        for node in (one for one in rounds.own_nodes() if not (one.lost_at or one.left_at)):
+            ahead = queue.ahead_of(node, demand, owner=deployment.owner, deployment=deployment)
+            obstacles = bidding.offers(node, requested, None, owner=deployment.owner, ahead=ahead)
+            found |= {name for name, lines in obstacles.items() if not lines and homes[name] != node.pk}
+        return tuple(sorted(found))

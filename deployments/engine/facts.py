@@ -48,7 +48,8 @@ class Won:
 class Unplaced:
     """The bids do not suffice. `may_wait`: they may later. `outage`: only an executor is missing, for a moment.
 
-    `late` names the sites that were asked and have not answered in time.
+    `late` names the sites that were asked and have not answered in time. `elsewhere` names the waking ensemble nodes
+    for which another machine of this site would bid.
     """
 
     nodes: tuple[str, ...]
@@ -56,6 +57,7 @@ class Unplaced:
     may_wait: bool = False
     outage: bool = False
     late: tuple[str, ...] = ()
+    elsewhere: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,8 +112,14 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def crowded_out(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Retire the waking instances whose machine does not bid, if their owner lets them have another one."""
-    nodes = facts.bidding.nodes if isinstance(facts.bidding, Unplaced) else ()
+    """Retire the waking instances whose machine does not bid, if they may have another one that has room.
+
+    That costs the files of their containers. What has volumes, or restores, stays with its machine.
+    """
+    if not isinstance(facts.bidding, Unplaced):
+        return
+    tied = {wanted.node for wanted in facts.version.values() if wanted.spec.volumes or wanted.restores}
+    nodes = set(facts.bidding.elsewhere) - tied
     if leaving := tuple(instance for instance in facts.waking if instance.node in nodes and instance.fenced):
         yield Retire("its machine has no room for it", leaving)
         yield Explain("asking other machines")

@@ -193,6 +193,26 @@ def test_what_may_be_redeployed_wakes_on_another_machine_if_its_own_is_full(site
     assert (row.status, row.asleep_at, row.allocations.get().node) == ("Running", None, second)
 
 
+@pytest.mark.parametrize(
+    ("volumes", "cores_elsewhere"), [([], 0), ([], 1), (DATA, 2)], ids=["alone", "small", "volume"]
+)
+def test_what_cannot_run_elsewhere_waits_with_its_container(site, volumes, cores_elsewhere):
+    given = notebook(lab=service(cores=1.5, volume=volumes))
+    given["nodes"]["here"]["failure_recovery"] = "redeploy"
+    row = fall_asleep(running(site, given))
+    before = row.allocations.get()
+    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    if cores_elsewhere:
+        world.make_node(cpu_centicores=cores_elsewhere * 100)
+        Node.objects.update(last_seen_at=timezone.now())
+    assert (woken(row).status, row.instances.get().desired) == ("Preparing", "run")
+    site.ask(site.bob, "shutdown", ID=other.pk)
+    played(other)
+    resources_freed(site.node)
+    played(row)
+    assert (row.status, row.instances.get().pk) == ("Running", before.pk)
+
+
 def test_a_service_that_was_stopped_by_hand_stays_so(site):
     row = running(site, notebook(lab=service(), debug=service()))
     allocation_stop_ask(row.allocations.get(name="debug"), actor="", name="alice")
