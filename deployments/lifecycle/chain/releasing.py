@@ -117,7 +117,7 @@ def _deployment_release(deployment: Deployment, waits: Sequence[Wait], now: date
     except Refusal as refusal:
         raise never(refusal.detail) from None
     gate.admit(gate.Work.of(deployment, ensemble), now, predecessors=deployment.predecessors)
-    version_add(deployment, ensemble, author=deployment.owner.did)
+    version_add(deployment, ensemble, source=deployment.version.source, author=deployment.owner.did)
     # Its deadline and its time in the queue count from now.
     waited = now - begun_at(deployment)
     Deployment.objects.filter(pk=deployment.pk).update(

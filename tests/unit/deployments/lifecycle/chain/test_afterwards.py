@@ -6,6 +6,7 @@ import shutil
 from datetime import timedelta
 
 import pytest
+import yaml
 from django.conf import settings
 
 from deployments.lifecycle.chain.releasing import waiter_follow
@@ -60,6 +61,14 @@ def test_the_same_file_makes_no_version(waited):
     before = waited.history()
     waited.apply(web())
     assert waited.history() == before
+
+
+def test_the_version_with_the_results_keeps_the_text(scene):
+    follow(scene, submit(scene, "prepare", PREPARE))
+    text = "# the shop\n" + yaml.safe_dump(web())
+    follow(scene, submit(scene, "web", text, RESULTS))
+    assert has_results(scene)
+    assert scene.row.version.source == text
 
 
 def test_an_update_and_a_rollback_keep_the_results(waited):
