@@ -14,6 +14,7 @@ from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.workload.model import KEEP
+from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
 from node.wake import node_queue, wake
 
 ARRANGE = "workers.tasks.execute.arrange"
@@ -94,8 +95,12 @@ def drain_chosen_s(allocation: Allocation) -> float:
         return 0.0
     rows = Allocation.objects.filter(pk=allocation.pk, desired=Desired.RETIRE, status=Status.RUNNING)
     wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
-    unwelcome = Q(must_leave=True) | Q(node__vacate_by__lte=timezone.now())
-    return chosen_s if rows.filter(wanted).exclude(unwelcome).exists() else 0.0
+    now = timezone.now()
+    rows = rows.filter(wanted).exclude(Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now))
+    for preferences, did in rows.values_list("node__preferences", "deployment__owner__did"):
+        hours = preferences.get(GUEST_HOURS)
+        return 0.0 if hours and not is_open(hours, now) and is_guest(hours, did) else chosen_s
+    return 0.0
 
 
 def copies_of(allocation: Allocation) -> Q:

@@ -15,6 +15,7 @@ from deployments.lifecycle.sleep.rules import Activity
 from deployments.spec.ensemble import parse_document
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.parts import part_of
+from node.capability.rules.preferences import GUEST_HOURS
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.sleep.test_sleep import (
     DATA,
@@ -138,6 +139,24 @@ def test_a_copy_that_leaves_has_its_drain_period_until_the_deployment_stops(site
     assert [drain_chosen_s(instance) for instance in row.instances.order_by("name")] == [0, 300]
     site.ask(site.alice, "shutdown", ID=row.pk)
     assert not any(map(drain_chosen_s, row.instances.all()))
+
+
+def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
+    given = model()
+    given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
+    row = running(site, given)
+    loaded(row, 4)
+    loaded(row, 0, 1)
+    loaded(row, 0, 7, play=False)
+    leaving, now = row.instances.get(name="llm-2"), timezone.now()
+    ask(
+        site,
+        "/dms/node/preferences/set",
+        Preferences={GUEST_HOURS: {"open": [{"from": "08:00", "to": "18:00"}]}},
+    )
+    for hour, seconds in ((17, 300), (18, 0)):
+        monkeypatch.setattr(timezone, "now", lambda hour=hour: now.replace(hour=hour, minute=59))
+        assert drain_chosen_s(leaving) == seconds
 
 
 def test_scale_points_to_the_bounds(site):
