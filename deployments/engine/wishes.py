@@ -31,7 +31,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.series import refuse_array_task
 from deployments.services.sleep import sleep_end
-from deployments.services.succession import had_successor, predecessors_take, succession_record
+from deployments.services.succession import had_successor, namesakes, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
 from deployments.spec.ensemble.graph import tasks_between
@@ -205,7 +205,10 @@ def deployment_start(
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:
-            refuse_second_writer(owner, deployment.name, ensemble, but=[pk])
+            # The successors of a sleeper start nothing until they have stopped it, and it has ended.
+            others = namesakes(owner, deployment.name) if deployment.sleeping else ()
+            waiting = [other.pk for other in others if pk in other.predecessors]
+            refuse_second_writer(owner, deployment.name, ensemble, but=[pk, *waiting])
         rows = list(deployment.allocations.select_related("node"))
         if deployment.sleeping and not chosen:  # what somebody had stopped before stays so
             rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why == ASLEEP]

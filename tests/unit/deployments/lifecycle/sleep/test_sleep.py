@@ -14,6 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.open.traffic import uses_note
 from deployments.billing.usage.rules import Period
 from deployments.billing.usage.selectors import freed_by_sleep
+from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
 from deployments.engine.wishes import allocation_stop_ask
@@ -39,7 +40,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.engine.conftest import foreseen
 from tests.unit.deployments.sleeping import fall_asleep, look
 from tests.unit.deployments.test_behaviors import site
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import changed, played, service, tree, worked
 from workers.tasks.orchestrate import demand
 
 __all__ = ["foreseen", "site"]
@@ -288,6 +289,22 @@ def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
         played(new)
     played(new)
     assert (new.status, woken(old).shown) == ("Running", "stopped")
+
+
+def test_it_wakes_while_its_successor_waits_and_only_one_of_them_writes(site):
+    given = notebook(lab=service(volume=DATA))
+    old = fall_asleep(running(site, given))
+    new = world.submit(site.node, site.alice, given, replace_same=True)
+    deployment_advance(new.pk)
+    assert woken(old).status == "Running"
+    worked(new)
+    played(new)
+    assert (old.instances.get().status, new.instances.get().execution_id) == ("running", "")
+    played(old)
+    played(new)
+    assert (new.status, woken(old).shown) == ("Running", "stopped")
+    with pytest.raises(Refusal, match="writes to the same volume"):
+        site.ask(site.alice, "start", ID=old.pk)
 
 
 def test_a_new_version_starts_it(site):
