@@ -31,6 +31,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import TaskState
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.timeline import announce, begun_at, record
+from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from node.storage.rules import UNAVAILABLE
 from node.wake import wake
@@ -113,7 +114,7 @@ def _release(waiter: Chained, waits: Sequence[Wait]) -> None:
 def _deployment_release(deployment: Deployment, waits: Sequence[Wait], now: datetime) -> None:
     ensemble = with_results(ensemble_in(deployment.version_id), waits)
     try:
-        demand_within(deployment.owner, demand_of(ensemble), ensemble.max_runtime_s)
+        demand_within(deployment.owner, demand_of(with_copies(ensemble)), ensemble.max_runtime_s)
     except Refusal as refusal:
         raise never(refusal.detail) from None
     gate.admit(gate.Work.of(deployment, ensemble), now, predecessors=deployment.predecessors)

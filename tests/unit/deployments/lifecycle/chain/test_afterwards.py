@@ -11,6 +11,7 @@ from django.conf import settings
 
 from deployments.lifecycle.chain.releasing import waiter_follow
 from deployments.models import Deployment
+from deployments.placement.quota.services import quota_set
 from tests.support.packed import packed
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import scene, service
@@ -90,6 +91,14 @@ def test_an_update_says_that_the_results_are_gone(waited):
     shutil.rmtree(store(waited).root)
     refusal = waited.refusal("update", EnsembleID=waited.key, Ensemble=web("web:2"))
     assert "--after prepare:/in" in refusal.hint
+
+
+def test_the_quota_counts_the_fewest_copies_of_what_has_waited(scene):
+    quota_set(scene.alice, {"cpu_centicores": 50})
+    follow(scene, submit(scene, "prepare", PREPARE))
+    by_load = web(more={"autoscale": {"max": 4, "requests": 2}})
+    follow(scene, submit(scene, "web", by_load, {"Name": "prepare"}))
+    assert scene.row.status == "Running"
 
 
 def test_a_move_keeps_the_results(waited):
