@@ -25,7 +25,8 @@ HOOK: Final = f"{UPDATE}/hook"
 HELD: Final = (
     Q(deployment__update__isnull=False)
     | (Q(deployment__desired=states.Desired.STOP) & ~Q(deployment__status__in=states.TERMINAL))
-    | Q(deployment__outcome__in=(Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED))
+    | Q(deployment__outcome__in=(Outcome.STOPPED, Outcome.CANCELLED), deployment__asleep_at=None)
+    | Q(deployment__outcome=Outcome.UNCONFIRMED)
 )
 
 

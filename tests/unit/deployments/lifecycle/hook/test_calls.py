@@ -20,6 +20,8 @@ from tests.support.git_server import git
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 from tests.unit.deployments.lifecycle.hook.conftest import TOKEN, Hooked
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import played
 
 
 def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None:
@@ -146,6 +148,18 @@ def test_a_call_waits_until_a_stopped_deployment_is_started(hooked: Hooked) -> N
     hooked.sweep()
     scene.work()
     assert (scene.row.status, hooked.page()) == ("Running", "second")
+
+
+def test_a_call_starts_a_sleeping_deployment(hooked: Hooked) -> None:
+    scene = hooked.scene
+    scene.apply(hooked.tree() | {"sleep_after": "30m"})
+    played(scene.row)
+    fall_asleep(scene.row)
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    played(scene.row)
+    assert (hooked.states(), scene.row.status, hooked.page()) == (["applied"], "Running", "second")
 
 
 def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: Hooked) -> None:
