@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from django.db import transaction
 from django.db.models import QuerySet
 
 from deployments.lifecycle.version.selectors import ensemble_in
@@ -20,11 +21,14 @@ from node.wake import wake
 ADVANCE = "workers.tasks.orchestrate.advance"
 
 
+@transaction.atomic(savepoint=False)
 def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool = False) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
     No use wakes it afterwards. Return 1 for the first request, 0 for others.
     """
+    # Without the lock, a wake or a sleep could come between the two updates, and undo the stop.
+    list(Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk).values_list("pk"))
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
     asked = sleep_end([deployment]) or asked

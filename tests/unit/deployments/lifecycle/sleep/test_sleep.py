@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 from django.db import connection
+from django.db.models import QuerySet
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
@@ -30,6 +31,7 @@ from deployments.models import AllocationSample, Schedule, Sleep
 from deployments.pages.form.draft import begun, in_fields
 from deployments.pages.listing import listing
 from deployments.removal import deployments_forget
+from deployments.services.stop import stop_ask
 from deployments.spec.ensemble import parse
 from deployments.waiting import planned
 from node.actors.invocation import invoke
@@ -227,6 +229,21 @@ def test_after_a_stop_no_use_wakes_it(site):
     site.ask(site.alice, "shutdown", ID="lab")
     assert woken(row).shown == "stopped"
     assert Sleep.objects.get().ended_at
+
+
+def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
+    row, lock = fall_asleep(running(site)), QuerySet.select_for_update
+
+    def after_a_wake(rows, **options):
+        monkeypatch.setattr(QuerySet, "select_for_update", lock)
+        deployment_wake(row.pk, "bob")
+        return lock(rows, **options)
+
+    monkeypatch.setattr(QuerySet, "select_for_update", after_a_wake)
+    stop_ask(row, "enough")
+    played(row)
+    assert row.events.filter(text="bob woke it").exists()
+    assert (row.desired, row.asleep_at) == ("stop", None)
 
 
 def test_it_wakes_only_within_its_owners_quota(site):
