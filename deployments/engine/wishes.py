@@ -36,6 +36,7 @@ from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
 from deployments.spec.ensemble.graph import tasks_between
 from deployments.spec.ensemble.groups import with_their_groups
+from deployments.spec.ensemble.model import AllocationType
 from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import volumes_told
 from deployments.submit import deadline_seconds, refuse_unready
@@ -212,6 +213,7 @@ def deployment_start(
         rows = list(deployment.allocations.select_related("node"))
         if deployment.sleeping and not chosen:  # what somebody had stopped before stays so
             rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why == ASLEEP]
+            rows = rows if changed else _without_failed_tasks(rows)
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
         starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
@@ -248,6 +250,26 @@ def deployment_start(
                 instances.again(deployment, row, f"started by {name}", now)
         advance_without_bids(deployment)
     return sorted(map(str, starting)) or sorted(ensemble.allocations)
+
+
+def _without_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
+    """Leave out the tasks that had failed before a sleep, unless something that wakes depends on them.
+
+    They get the wish `stop`, because a launch fails with every failed instance that is to run.
+    """
+    failed = {
+        row.name: row.pk
+        for row in rows
+        if (row.type, row.status, row.desired) == (AllocationType.TASK, Status.FAILED, Desired.RUN)
+    }
+    while needed := failed.keys() & {
+        name for row in rows if row.name not in failed for name in row.declared.depends_on
+    }:
+        failed = {name: key for name, key in failed.items() if name not in needed}
+    Allocation.objects.filter(pk__in=failed.values()).update(
+        desired=Desired.STOP, desired_why="it had failed before the sleep"
+    )
+    return [row for row in rows if row.name not in failed]
 
 
 def reopen(deployment: Deployment, deadline_at: datetime) -> None:

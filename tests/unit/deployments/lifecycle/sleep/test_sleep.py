@@ -224,6 +224,15 @@ def test_a_service_that_was_stopped_by_hand_stays_so(site):
     assert dict(row.allocations.values_list("name", "status")) == {"lab": "running", "debug": "terminated"}
 
 
+def test_a_task_that_had_failed_stays_so(site):
+    row = running(site, notebook(lab=service(), job=service() | {"type": "task"}))
+    world.ended(row.allocations.get(name="job"), "exit_code", 1)
+    played(row)
+    for _ in range(2):
+        assert woken(fall_asleep(row)).status == "Running"
+        assert row.allocations.values_list("status", "attempt").get(name="job") == ("failed", 1)
+
+
 def test_after_a_stop_no_use_wakes_it(site):
     row = fall_asleep(running(site))
     site.ask(site.alice, "shutdown", ID="lab")
