@@ -6,9 +6,11 @@ from datetime import datetime, timedelta
 
 from django.db import transaction
 from django.db.models import QuerySet
+from django.utils import timezone
 
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import STOPPING, Allocation, Deployment
+from deployments.remote.services.parts import parts_tell
 from deployments.rules.demand import LASTS
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
@@ -31,7 +33,11 @@ def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool
     list(Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk).values_list("pk"))
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
-    asked = sleep_end([deployment]) or asked
+    if sleep_end([deployment]):
+        asked = 1
+        # A provider prunes no job that it takes for asleep.
+        sites = list(deployment.parts.filter(whole=False).values_list("site", flat=True))
+        parts_tell(deployment, sites, Desired.STOP, timezone.now())
     if asked:
         record(deployment, EventKind.SHUTDOWN, text, actor=actor)
         announce(deployment)

@@ -1,0 +1,36 @@
+"""A provider hears when a deployment sleeps, and when that is over."""
+
+from __future__ import annotations
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.sleep.rules import SLEEP_SINCE
+from deployments.remote.services.parts import parts_due
+from deployments.remote.services.wanted import message_due
+from deployments.services.sleep import sleep_begin
+from deployments.services.stop import stop_ask
+from node.models import Peer
+from tests.unit.deployments.played_site import steps
+from tests.unit.deployments.remote.test_changing_parts import pair, release
+
+__all__ = ["pair", "release"]
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
+    Peer.objects.update(version=SLEEP_SINCE)
+    with transaction.atomic():
+        stop_ask(pair, "it sleeps")
+        sleep_begin(pair, timezone.now())
+    deployment_advance(pair.pk)
+    there.status = "Completed"
+    steps(pair)
+    assert (pair.parts.get().state, list(parts_due(timezone.now()))) == ("ended", [])
+    stop_ask(pair, "enough")
+    due = message_due(pair.parts.get(), timezone.now())
+    assert due is not None and "Asleep" not in due.payload
+    steps(pair)
+    assert (pair.parts.get().state, list(parts_due(timezone.now()))) == ("ended", [])
