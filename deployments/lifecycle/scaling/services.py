@@ -16,6 +16,7 @@ from deployments.access.open.traffic import requests_in_flight
 from deployments.access.sharing.teams import demand_rights
 from deployments.engine.advance import advance_without_bids, locked
 from deployments.engine.update.course import want_copies
+from deployments.lifecycle.allocation.rules.usage import of_granted
 from deployments.lifecycle.scaling.rules import Scale, scaled
 from deployments.lifecycle.sleep.rules import Activity
 from deployments.lifecycle.sleep.services import START
@@ -70,7 +71,9 @@ def _cpu_load(deployment: Deployment, service: str, activities: Mapping[str, Act
     running = list(rows.defer("spec"))
     if not running or not all(row.up_at and row.pk in activities for row in running):
         return None
-    return sum(100 * activities[row.pk].cpu_percent / max(row.resources.cpu_centicores, 1) for row in running)
+    return sum(
+        of_granted(activities[row.pk].cpu_percent, row.resources.cpu_centicores) or 0 for row in running
+    )
 
 
 def _why(spec: AutoscaleSpec, load: float, grows: bool) -> str:

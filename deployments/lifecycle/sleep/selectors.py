@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from django.db.models import F
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.lifecycle.allocation.rules.usage import Point, rates
 from deployments.lifecycle.sleep.rules import Activity
 from deployments.lifecycle.version.selectors import sleep_after_s
 from deployments.models import Allocation, AllocationSample, Deployment
@@ -29,16 +30,21 @@ def activities_of(deployments: Collection[Deployment], now: datetime) -> dict[st
     samples = defaultdict[str, list[AllocationSample]](list)
     for sample in rows.order_by("at"):
         samples[sample.allocation_id].append(sample)
-    return {key: _activity(own) for key, own in samples.items() if own[0].at < own[-1].at}
+    return {key: activity for key, own in samples.items() if (activity := _activity(own)) is not None}
 
 
-def _activity(samples: Sequence[AllocationSample]) -> Activity:
-    first, last = samples[0], samples[-1]
-    seconds = (last.at - first.at).total_seconds()
-    moved = [(sample.rx_bytes or 0) + (sample.tx_bytes or 0) for sample in (first, last)]
+def _activity(samples: Sequence[AllocationSample]) -> Activity | None:
+    first, last = (
+        Point(at=one.at, cpu_ns=one.cpu_ns, rx_bytes=one.rx_bytes or 0, tx_bytes=one.tx_bytes or 0)
+        for one in (samples[0], samples[-1])
+    )
+    found = rates(first, last)
+    cpu, received, sent = found["cpu_percent"], found["rx_bytes_per_s"], found["tx_bytes_per_s"]
+    if cpu is None or received is None or sent is None:
+        return None
     return Activity(
-        cpu_percent=((last.cpu_ns or 0) - (first.cpu_ns or 0)) / 1e7 / seconds,
-        bytes_per_s=(moved[1] - moved[0]) / seconds,
+        cpu_percent=cpu,
+        bytes_per_s=received + sent,
         gpu_percents=[gpu.get("busy_percent") for sample in samples for gpu in sample.gpus],
     )
 

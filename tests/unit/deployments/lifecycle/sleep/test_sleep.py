@@ -125,6 +125,8 @@ def test_an_activity_needs_two_recent_samples_of_one_attempt(site):
     assert activities_of([row], now) == {}
     sample(0, 6)
     assert activities_of([row], now)[lab.pk].cpu_percent == 25
+    sample(-1, 0)  # a counter that falls says nothing
+    assert activities_of([row], now) == {}
 
 
 def test_a_use_begins_the_time_anew(site):
