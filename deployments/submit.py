@@ -39,9 +39,8 @@ from deployments.placement.queue.services.queue import refuse_full
 from deployments.placement.quota.services import demand_within
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
-from deployments.rules.names import name_checked
-from deployments.rules.names import name_of as name_of
-from deployments.services.stop import ADVANCE as ADVANCE
+from deployments.rules.names import name_checked, name_of
+from deployments.services.stop import ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble import Parsed, Problem

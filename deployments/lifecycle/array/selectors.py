@@ -1,4 +1,4 @@
-"""Queries for arrays and their tasks."""
+"""Queries for arrays."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
-from deployments.models import Array, ArrayTask
+from deployments.models import Array
 from deployments.selectors import ID_LENGTH, ID_SHORT
 
 
@@ -20,11 +20,6 @@ def arrays_visible_to(identity: Identity) -> QuerySet[Array]:
     if bound_to(identity):
         return rows.none()
     return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
-
-
-def tasks_visible_to(identity: Identity) -> QuerySet[ArrayTask]:
-    """Return the tasks of the arrays that an identity may see."""
-    return ArrayTask.objects.filter(array__in=arrays_visible_to(identity).values("pk"))
 
 
 def array_get(identity: Identity, key: str, to: str = "") -> Array:
