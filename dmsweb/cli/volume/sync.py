@@ -119,11 +119,15 @@ def sync(session: Session, source: str, target: str, delete: bool, chown: str, n
 
 
 def existing_or_new(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem:
-    """Return the volume that these members choose, and create it if the person has none of its name."""
+    """Return the volume that these members choose, and create it if the person has none of its name.
+
+    Only OWNER/NAME means a volume of somebody else: the caller is about to write to it.
+    """
+    own = {} if "/" in str(chosen["Name"]) else {"Owner": session.get("/me/")["did"]}
     try:
-        return session.call("/dms/node/volume/info", chosen)
+        return session.call("/dms/node/volume/info", {**chosen, **own})
     except Refusal as refusal:
-        if refusal.status != 404 or "/" in str(chosen["Name"]):
+        if refusal.status != 404 or not own:
             raise
     made = session.call(CREATE, chosen)
     session.output.log(f"created the volume {made['Name']} on {made['Node']}")

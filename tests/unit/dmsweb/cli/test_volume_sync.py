@@ -1,0 +1,26 @@
+"""Which volume `volume sync` and `volume fill` write to."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from dmsweb.cli.volume.sync import CREATE, existing_or_new
+from node.actors.invocation import invoke
+from node.models import Volume
+
+
+def test_a_bare_name_never_means_the_volume_of_somebody_else(people, monkeypatch):
+    monkeypatch.setattr("deployments.storage.volume.selectors.sees_all", lambda identity: True)
+    me = people.identity("charlie")
+    bobs = Volume.objects.create(node=people.node, owner=people.identity("bob"), folder="b", name="data")
+
+    def call(path, payload):
+        if path == CREATE:
+            made = Volume.objects.create(node=people.node, owner=me, folder="c", name=payload["Name"])
+            return {"ID": made.pk, "Name": made.name, "Node": "here"}
+        return invoke(identity=me, path=path, payload=payload, source="cli").wire()
+
+    session = SimpleNamespace(call=call, get=lambda path: {"did": me.did}, output=SimpleNamespace(log=print))
+    assert existing_or_new(session, {"Name": "bob/data"})["ID"] == bobs.pk
+    new, again = (existing_or_new(session, {"Name": "data"})["ID"] for _ in range(2))
+    assert new == again != bobs.pk
