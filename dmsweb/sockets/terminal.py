@@ -223,7 +223,8 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await in_thread(terminal.write, chunk)
             self.waiting -= len(chunk)
             self.bytes_in += len(chunk)
-            self._note_use()
+            if chunk:  # an empty input keeps the session open, and lets the deployment sleep
+                self._note_use()
             self.room.set()
             self.moved = asyncio.get_running_loop().time()
             await self._say({"taken": len(chunk)})

@@ -77,7 +77,7 @@ class Terminal:
         await self._send(json.dumps(message))
 
     async def keep_alive(self) -> None:
-        """Say again and again that the session is in use."""
+        """Say again and again that the session is still wanted."""
         while True:
             await asyncio.sleep(ALIVE_S)
             await self._send(b"")

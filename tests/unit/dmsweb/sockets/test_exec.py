@@ -437,6 +437,16 @@ async def test_silence_ends_it(session, numbers):
     assert await asyncio.to_thread(played.closed.wait, PATIENCE_S)
 
 
+async def test_an_empty_input_is_no_use_of_the_deployment(session, monkeypatch):
+    opened, _ = await session.begin()
+    uses = []
+    monkeypatch.setattr(door_of_sockets, "METER", SimpleNamespace(use=uses.append))
+    for data in (b"", b"x"):
+        await opened.send_input({"type": "websocket.receive", "bytes": data})
+        assert (await heard(opened), len(uses)) == ({"taken": len(data)}, len(data))
+    await opened.disconnect()
+
+
 async def test_an_end_with_the_allocation_says_so(session, source, monkeypatch):
     opened, played = await session.begin()
     monkeypatch.setattr(played, "wait", lambda: 137)
