@@ -23,10 +23,13 @@ from deployments.spec.formats.entries import (
     nanoseconds_of,
     text_of,
 )
+from node.workers.locks import locked_if_free
+from node.workers.stopping import pause
 from workers.executors.order import BEGINS, Inside
 from workers.storage.files.seeds import User, seed_note
 from workers.storage.files.store import TREE, Store
 
+TURN_PAUSE_S = 0.1
 TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
 
 
@@ -38,11 +41,19 @@ def readable(mode: int) -> int:
 def tree_of(store: Store, digest: str) -> Path:
     """Return the file or folder of a complete bundle, made when it is first needed. Raise Absent or Unfit.
 
-    It is mounted read-only, so all containers share it.
+    It is mounted read-only, so all containers share it. Of starts that begin together, only one unpacks it.
     """
     place = store.place(digest) / TREE
-    if place.exists():
-        return place
+    while not place.exists():
+        with locked_if_free(place.with_name(".unpacking")) as free:
+            if not free:
+                pause(TURN_PAUSE_S)
+            elif not place.exists():
+                _unpack(store, digest, place)
+    return place
+
+
+def _unpack(store: Store, digest: str, place: Path) -> None:
     top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
     new = top / TREE
     try:
@@ -64,11 +75,9 @@ def tree_of(store: Store, digest: str) -> Path:
             # A site that is not root must be able to delete it again.
             path.chmod(_given(path, entry) | (0o700 if os.geteuid() else 0))
             _date(path, entry)
-        with suppress(OSError):  # another thread was quicker
-            new.rename(place)
+        new.rename(place)
     finally:
         shutil.rmtree(top, ignore_errors=True)
-    return place
 
 
 def archive(

@@ -1,0 +1,27 @@
+"""Starts that begin together unpack a bundle once."""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.support.packed import packed
+from workers.storage.files.store import Store
+from workers.storage.files.trees import tree_of
+
+
+def test_only_one_unpacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    digest, read = packed(store := Store(tmp_path), "text"), []
+
+    def slowly(entry: object) -> list[bytes]:
+        read.append(entry)
+        time.sleep(0.2)
+        return [b"text"]
+
+    monkeypatch.setattr(store, "content", slowly)
+    with ThreadPoolExecutor() as pool:
+        found = list(pool.map(lambda _: (tree_of(store, digest) / "file").read_text(), range(3)))
+    assert (found, len(read)) == (["text"] * 3, 1)
