@@ -98,6 +98,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
         raise Refusal("not_published", f"a deployment has mounted {volume.name} meanwhile")
     bundle = packing.finish()
     store.tree(bundle.digest)
+    store.thin_out(bundle.digest)  # an earlier version may have had this tree already
     os.sync()  # people delete the volume next
     more = len(packing.left_out) - NOTED_MAX
     note = "; ".join([*packing.left_out[:NOTED_MAX], *([f"{more:,} more"] if more > 0 else [])])

@@ -60,10 +60,14 @@ class DatasetStore(Store):
                 with database:
                     database.executemany("INSERT OR IGNORE INTO place VALUES (?, ?, ?)", rows)
             new.replace(places)
-            for entry in self.entries(digest):
-                for chunk in entry.chunks:
-                    self._chunk(chunk).unlink(missing_ok=True)
+            self.thin_out(digest)
         return tree
+
+    def thin_out(self, digest: str) -> None:
+        """Delete the chunks that the tree of a bundle has, too."""
+        for entry in self.entries(digest):
+            for chunk in entry.chunks:
+                self._chunk(chunk).unlink(missing_ok=True)
 
     def _read_here(self, digest: str) -> bytes | None:
         """Return a chunk, from its own file or from a tree."""
