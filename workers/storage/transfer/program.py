@@ -189,9 +189,11 @@ class Sender(Volume):
 class Receiver(Volume):
     """The target."""
 
-    def __init__(self, root: int, alive: Callable[[], None], room: Room, base: str = "") -> None:
+    def __init__(
+        self, root: int, alive: Callable[[], None], room: Room, base: str = "", *, live: bool = False
+    ) -> None:
         super().__init__(root, alive)
-        self._writer, self._base = Writer(root, alive, room), base
+        self._writer, self._base = Writer(root, alive, room, live=live), base
         # The program of the pass before may still be ending.
         until = time.monotonic() + ALIVE_S
         while time.monotonic() < until:
@@ -288,7 +290,7 @@ def _methods(document: dict[str, Any], out: Output) -> dict[str, Callable[..., F
         return methods_of(Sender(root, out.alive))
     left, why = document["room"]
     room = Room(left, why, document["counted"], partial(used_in, whole, out.alive))
-    return methods_of(Receiver(root, out.alive, room, document.get("base", "")))
+    return methods_of(Receiver(root, out.alive, room, document.get("base", ""), live=act == "upload"))
 
 
 def methods_of(end: Sender | Receiver) -> dict[str, Callable[..., Frame]]:

@@ -40,9 +40,14 @@ class Room:
     def grown(self, change: int) -> None:
         """Count a change that was made. Raise Fault if the copy has grown too large by it."""
         self._left -= change
-        if change > 0 > self._left and not self._measured:
+        if change > 0:
+            self.demand(0)
+
+    def demand(self, more: int) -> None:
+        """Raise Fault unless the copy may still grow by so much."""
+        if more > self._left and not self._measured:
             self._left, self._measured = self._most - self._measure(), True
-        if change > 0 > self._left:
+        if more > self._left:
             raise Fault("no_room", f"the copy does not fit: {self._why}")
 
 
@@ -52,10 +57,17 @@ def used_in(root: int, alive: Callable[[], None]) -> int:
 
 
 class Writer:
-    """Works on one name after the other. A folder keeps its times and its mode, whatever happens in it."""
+    """Works on one name after the other. A folder keeps its times and its mode, whatever happens in it.
 
-    def __init__(self, root: int, alive: Callable[[], None], room: Room) -> None:
+    A file for which there is no room is removed, unless the folder is `live` and has had it before.
+    """
+
+    def __init__(self, root: int, alive: Callable[[], None], room: Room, *, live: bool = False) -> None:
         self._root, self._alive, self._room = root, alive, room
+        self._live, self._made = live, ""
+
+    def _stays(self, path: str) -> bool:
+        return self._live and path != self._made
 
     @contextmanager
     def _at(self, path: str) -> Iterator[tuple[int, bytes]]:
@@ -69,7 +81,7 @@ class Writer:
                 os.fchmod(folder, before.st_mode | stat.S_IRWXU)
             yield folder, name
         except Fault as fault:
-            if fault.code == "no_room":
+            if fault.code == "no_room" and not self._stays(path):
                 self._remove(folder, name)
             raise
         finally:
@@ -105,6 +117,7 @@ class Writer:
 
     def make(self, entry: Entry) -> None:
         """Make an entry without its content and its attributes."""
+        self._made = entry.path
         with self._at(entry.path) as (folder, name):
             if entry.kind == "folder":
                 os.mkdir(name, 0o700, dir_fd=folder)
@@ -140,12 +153,20 @@ class Writer:
     def write(self, path: str, number: int, length: int, runs: list[tuple[int, bytes]], digest: str) -> None:
         """Write bytes to their places in a piece of a file, read the piece again, and check it by its hash."""
         with self._written(path) as handle:
+            if self._stays(path):  # nothing takes its growth back, so the question comes first
+                self._demand_room(handle, number, runs)
             for begin, data in runs:
                 done = 0
                 while done < len(data):
                     done += os.pwrite(handle, data[done:], number * PIECE_BYTES + begin + done)
             if digest_of(piece_of(handle, number, length)) != digest:
                 raise Fault("differs", f"{named(path)} has another hash than its source")
+
+    def _demand_room(self, handle: int, number: int, runs: list[tuple[int, bytes]]) -> None:
+        status = os.fstat(handle)
+        size = max([status.st_size, *(number * PIECE_BYTES + begin + len(data) for begin, data in runs)])
+        if (more := min(size - _taken(status), sum(len(data) for _, data in runs))) > 0:
+            self._room.demand(more)
 
     def finish(self, entry: Entry, owners: bool) -> str:
         """Give an entry its owner, mode and time. Return its stamp."""

@@ -296,6 +296,18 @@ def test_a_sync_brings_a_file_again_that_has_changed_and_kept_its_time(pair: Pai
     assert (pair.target / "large").read_bytes()[:2] == b"21"
 
 
+def test_a_sync_without_room_removes_only_a_file_that_it_has_made(pair: Pair) -> None:
+    pair.told |= {"act": "upload", "words": ["/"], "room": [2 * MIB, "the quota"]}
+    (pair.target / "old").write_bytes(b"1" * 10)
+    for name in ("new", "old"):
+        (pair.source / name).write_bytes(b"1" * 5 * MIB)
+        with pytest.raises(Fault, match="does not fit: the quota"):
+            synced(pair)
+        assert [one.name for one in pair.target.iterdir()] == ["old"]
+        (pair.source / name).unlink()
+    assert (pair.target / "old").stat().st_blocks * 512 <= 2 * MIB
+
+
 def test_only_one_program_writes_to_a_copy(pair: Pair) -> None:
     with ExitStack() as stack, pytest.raises(Fault, match="another connection"):
         for _ in range(2):
