@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from datetime import timedelta
 
 from django.conf import settings
@@ -18,6 +19,7 @@ from node.selectors import host_node, local_node
 from node.workers.rules import on_worker_node
 from workers.images.cleaning import bytes_lacking
 from workers.storage.dataset.store import DatasetStore, original_of
+from workers.storage.files.store import INDEX
 
 
 def store_for(allocation: Allocation, digest: str) -> DatasetStore:
@@ -26,7 +28,9 @@ def store_for(allocation: Allocation, digest: str) -> DatasetStore:
     if not (site or on_worker_node()):
         return original_of(digest)
     copies_note([local_node()], digest, timezone.now(), site)
-    return _store(site)
+    # By this folder, `copies_clean` also finds a fetch that was stopped half way.
+    (store := _store(site)).place(digest).mkdir(mode=0o700, parents=True, exist_ok=True)
+    return store
 
 
 def _store(site: str) -> DatasetStore:
@@ -39,6 +43,7 @@ def copies_clean(node: Node) -> None:
     if not folders:
         return
     # A start notes its copy before it looks at it. So it is read in the other order here.
+    looked_at = time.time()
     present = [(store, store.digests()) for store in map(DatasetStore, folders)]
     mounted, rows = digests_mounted(), DatasetCopy.objects.filter(node=node)
     unused = rows.exclude(digest__in=mounted)
@@ -48,8 +53,13 @@ def copies_clean(node: Node) -> None:
     kept = {(_store(site).root, digest) for site, digest in rows.values_list("site", "digest")}
     for store, digests in present:
         going = [digest for digest in digests if digest not in mounted and (store.root, digest) not in kept]
+        begun = {digest for digest in digests if not (store.place(digest) / INDEX).exists()}
+        if not begun.issubset(going):  # nothing says whose their chunks are, so they go together
+            going = [digest for digest in going if digest not in begun]
         for digest in going:
             store.drop(digest)
+        if begun.intersection(going):
+            store.clean(store.digests(), time.time() - looked_at)
         if len(going) == len(digests) and all(root != store.root for root, _ in kept):
             shutil.rmtree(store.root, ignore_errors=True)
         elif going:

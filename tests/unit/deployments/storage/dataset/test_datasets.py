@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 from django.conf import settings
@@ -16,7 +17,7 @@ from tests.support.packed import packed
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import scene, service
 from tests.unit.deployments.lifecycle.schedule.conftest import _travelling, clock
-from workers.storage.dataset.copies import copies_clean
+from workers.storage.dataset.copies import copies_clean, store_for
 from workers.storage.dataset.originals import owners_due, tend
 from workers.storage.dataset.store import DatasetStore
 
@@ -76,6 +77,19 @@ def test_unused_copies_make_room_the_oldest_first_and_originals_never(scene):
     )
     assert [left(), left(), left()] == [{mounted, new}, {mounted}, {mounted}]
     assert set(DatasetStore.originals(scene.alice.did).digests()) == set(digests)
+
+
+def test_the_chunks_of_a_stopped_fetch_go_with_its_copy(scene):
+    allocation, stopped = SimpleNamespace(deployment=SimpleNamespace(site="did:key:other")), "a" * 64
+    store = store_for(allocation, stopped)
+    store_for(allocation, whole := packed(store, "whole"))
+    chunk = store.add(b"the first half")
+    copies_clean(scene.node)
+    assert store._chunk(chunk).exists()
+    DatasetCopy.objects.filter(digest=stopped).delete()
+    copies_clean(scene.node)
+    assert store.missing([chunk]) == [chunk]
+    store.verify(whole)
 
 
 def test_a_move_keeps_the_version(scene):
