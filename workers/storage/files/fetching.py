@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -185,7 +185,9 @@ def obtain(
             with _turn_to_fetch(store, digest, say, stopped) as waited:
                 if not waited:
                     _fetch(store, digest, source, say, stopped)
-                    store.complete(digest)
+                    # The tree of another version may have taken shared chunks. The next round finds them there.
+                    with suppress(Absent):
+                        store.complete(digest)
     raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
 
 

@@ -17,6 +17,7 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.bundle import sized_chunks
 from dmsweb.cli.files.scan import scan
 from node.volume.people import keeper
 from workers.executors.order import Inside
@@ -140,6 +141,21 @@ def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: 
             pool.map(lambda _: obtain(here, digest, source, partial(here.verify, digest), say=say), range(2))
         )
     assert len(source.asked) == len(set(source.asked)) > 0
+
+
+def test_a_chunk_that_another_version_takes_during_a_fetch_comes_again(tmp_path: Path, folder: Path) -> None:
+    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    digest, rounds = filled(there, folder), []
+
+    class Taking(Played):
+        def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
+            yield from super().fetch(digest, groups)
+            if len(rounds) == 1:
+                here._chunk(shared).unlink()
+
+    shared = here.add(there.read(next(sized_chunks(there.entries(digest)))[0]))
+    obtain(here, digest, Taking(there), partial(here.verify, digest), say=rounds.append)
+    assert len(rounds) == 2
 
 
 def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: Path) -> None:
