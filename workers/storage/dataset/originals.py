@@ -7,15 +7,19 @@ import shutil
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import datetime
 from typing import Final
 
+from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import DatasetVersion
+from deployments.models import Allocation, DatasetVersion, ExecSession
 from deployments.outside import Command, Terminal
+from deployments.rules.browsing import CHANGING
+from deployments.spec.ensemble.document import volumes_of
 from deployments.spec.formats.archives import opened
 from deployments.storage.dataset.selectors import digests_mounted
 from deployments.storage.dataset.services import demand_publishable, room_for, version_set
@@ -85,6 +89,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
             told_at = time.monotonic()
             if not version_set(version, size_bytes=size):
                 raise Refusal("withdrawn", "it is withdrawn")
+            _demand_unwritten(_source(version), began)  # the row of a writer may be deleted before the end
         if size > most_bytes:
             raise Refusal("no_room", f"the dataset does not fit: {why}")
 
@@ -94,8 +99,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
     ) as terminal:
         terminal.close_input()
         packing.add(_archive(terminal, packing.left_out))
-    if (mounted_at := _source(version).mounted_at) and mounted_at > began:
-        raise Refusal("not_published", f"a deployment has mounted {volume.name} meanwhile")
+    _demand_unwritten(_source(version), began)
     bundle = packing.finish()
     store.tree(bundle.digest)
     store.thin_out(bundle.digest)  # an earlier version may have had this tree already
@@ -118,6 +122,22 @@ def _source(version: DatasetVersion) -> Volume:
         raise Refusal("gone", "its volume is deleted")
     demand_publishable(volume)
     return volume
+
+
+def _demand_unwritten(volume: Volume, since: datetime) -> None:
+    """Raise Refusal if an allocation, a sync or other work on files may have written to a volume since then."""
+    if volume.mounted_at and volume.mounted_at > since:
+        rows = Allocation.objects.filter(node=volume.node, owner=volume.owner)
+        rows = rows.filter(Q(pk=volume.last_allocation) | Q(ended_at__gt=since))
+        reads = {
+            key: [item.read_only for item in volumes_of(items) if item.folder == volume.name]
+            for key, items in rows.values_list("pk", "spec__volume")
+        }
+        if not reads.get(volume.last_allocation) or not all(map(all, reads.values())):
+            raise Refusal("not_published", f"a deployment has mounted {volume.name} meanwhile")
+    changing = ExecSession.objects.filter(volume=volume, files__in=CHANGING).exclude(opened_at=None)
+    if changing.filter(Q(ended_at=None) | Q(ended_at__gt=since)).exists():
+        raise Refusal("not_published", f"a sync or an upload has worked on {volume.name} meanwhile")
 
 
 def _archive(terminal: Terminal, left_out: list[str]) -> Iterator[bytes]:

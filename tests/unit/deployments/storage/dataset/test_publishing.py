@@ -5,11 +5,14 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from django.utils import timezone
 
+from deployments.models import Allocation, ExecSession
 from deployments.spec.ensemble.workload.files import File
 from deployments.storage.dataset.services import version_begin
 from node.models import Volume
-from tests.unit.deployments.lifecycle.change.conftest import scene
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.change.conftest import scene, service
 from workers.executors.docker.rules.container import files_archive
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
@@ -48,3 +51,23 @@ def test_an_unchanged_volume_is_stored_once(scene, publish):
     assert publish().digest == publish().digest != ""
     files = [one for one in DatasetStore.originals(scene.alice.did).root.rglob("*") if one.is_file()]
     assert [one.name for one in files if one.read_bytes() == CONTENT.encode()] == ["file"]
+
+
+@pytest.mark.parametrize(("read_only", "state"), [(True, "ready"), (False, "failed")])
+def test_only_a_mount_that_may_write_fails_it(scene, volume, publish, read_only, state):
+    def mounts():
+        mount = {"type": "local", "src": "data", "mount_destination": "/data", "read_only": read_only}
+        scene.run(world.ensemble({"web": service(more={"volume": [mount]})}))
+        Allocation.objects.update(status="completed", ended_at=timezone.now())
+        Volume.objects.update(mounted_at=timezone.now(), last_allocation=Allocation.objects.get().pk)
+
+    assert publish(mounts).state == state
+
+
+@pytest.mark.parametrize(("files", "state"), [("download", "ready"), ("upload", "failed")])
+def test_a_sync_into_the_volume_fails_it(scene, volume, publish, files, state):
+    def syncs():
+        times = dict.fromkeys(("expires_at", "opened_at", "ended_at"), timezone.now())
+        ExecSession.objects.create(volume=volume, owner=scene.alice, files=files, **times)
+
+    assert (publish(syncs).state, publish().state) == (state, "ready")
