@@ -14,13 +14,18 @@ PATIENCE_S = 60.0
 Answer = TypeVar("Answer")
 
 
-def patiently(work: Callable[[], Answer]) -> Answer:
-    """Do the work, and again after a pause while the connection is broken or the site restarts."""
-    until, pause_s = time.monotonic() + PATIENCE_S, 0.5
+def patiently(work: Callable[[], Answer], progress: Callable[[], int] = lambda: 0) -> Answer:
+    """Do the work, and again after a pause while the connection is broken or the site restarts.
+
+    The patience begins at the first break, and anew at each one before which `progress` has changed.
+    """
+    until, pause_s, reached = 0.0, 0.0, -1
     while True:
         try:
             return work()
         except Refusal as refusal:
+            if progress() != reached:
+                until, pause_s, reached = time.monotonic() + PATIENCE_S, 0.5, progress()
             if refusal.code not in PASSING or time.monotonic() + pause_s > until:
                 raise
         time.sleep(pause_s)

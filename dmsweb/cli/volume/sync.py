@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -97,8 +97,10 @@ def sync(session: Session, source: str, target: str, delete: bool, chown: str, n
     if sides.uploads:
         warn_of_private(session.output, sides.folder, f"the folder {source}", None)
         chosen = named(sides.name, existing_or_new(session, chosen)["ID"])
+    sent: list[int] = []
     try:
-        done = patiently(partial(_pass, session, sides, chosen, delete=delete, owner=owner))
+        one_pass = partial(_pass, session, sides, chosen, sent.append, delete=delete, owner=owner)
+        done = patiently(one_pass, lambda: sum(sent))
     except Fault as fault:
         raise Refusal(fault.code, str(fault)) from None
     except OSError as fault:
@@ -138,6 +140,7 @@ def _pass(
     session: Session,
     sides: Sides,
     chosen: Mapping[str, object],
+    sent: Callable[[int], None],
     *,
     delete: bool,
     owner: tuple[int, int] | None,
@@ -158,6 +161,7 @@ def _pass(
         progress = stack.enter_context(Progress(session.output, "syncing", source.ask(int, "total")[0]))
 
         def advanced(sent_bytes: int) -> None:
+            sent(sent_bytes)
             progress.add(run.tally.read_bytes + run.tally.skipped_bytes - progress.done)
 
         run = Sync(source, target, advanced, delete=delete, owner=owner)

@@ -1,0 +1,27 @@
+"""Long work goes on after each break, as long as it gets further."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common import patience
+
+
+@pytest.mark.parametrize(("advances", "expected"), [(0, 2), (3, 4)])
+def test_the_patience_begins_at_a_break(
+    monkeypatch: pytest.MonkeyPatch, advances: int, expected: int
+) -> None:
+    tries: list[None] = []
+    clock = SimpleNamespace(monotonic=lambda: len(tries) * 2 * patience.PATIENCE_S, sleep=lambda _: None)
+    monkeypatch.setattr(patience, "time", clock)
+
+    def work() -> None:
+        tries.append(None)
+        raise Refusal("connection_lost", "it broke")
+
+    with pytest.raises(Refusal):
+        patience.patiently(work, lambda: min(len(tries), advances))
+    assert len(tries) == expected
