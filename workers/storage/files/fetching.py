@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from itertools import islice
 from typing import TypeVar
 
 from django.conf import settings
@@ -37,6 +36,7 @@ from workers.storage.files.mounted import merge_due, merge_for
 from workers.storage.files.sources import HostSource, OrchestratorSource, Source
 from workers.storage.files.store import Absent, Store
 from workers.storage.files.trees import archive, beginning, chunks_in, tree_of
+from workers.storage.groups import in_groups
 
 MIB = 1 << 20
 PAUSE_S = 1.0
@@ -218,10 +218,10 @@ def _fetch(
     store: Store, digest: str, source: Source, say: Callable[[str], None], stopped: Callable[[], bool]
 ) -> None:
     """Get all missing chunks: first the bundle, then its list, then the files."""
-    get = partial(_get, store, digest, source, stopped)
+    get, at_once = partial(_get, store, digest, source, stopped), NUMBERS.files_asks_at_once
     get([[digest]])
     bundle = store.bundle(digest)
-    for some in _several(batches((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list)):
+    for some in in_groups(batches((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list), at_once):
         get(some)
     # A node keeps only the tree of a mounted bundle. Its next version has mostly the same chunks.
     for tree in store.trees()[:TREES_MAX]:
@@ -237,14 +237,9 @@ def _fetch(
             if store.missing([chunk]):
                 yield chunk, size
 
-    for some in _several(batches(wanted())):
+    for some in in_groups(batches(wanted()), at_once):
         say(f"fetching files: {seen // MIB} of {bundle.size // MIB} MiB")
         get(some)
-
-
-def _several(groups: Iterator[list[str]]) -> Iterator[list[list[str]]]:
-    while some := list(islice(groups, NUMBERS.files_asks_at_once)):
-        yield some
 
 
 def _get(

@@ -7,9 +7,8 @@ A bundle gets its file after all its chunks, and loses it before them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -24,6 +23,7 @@ from node.storage.rules import DATASETS, UPLOADS
 from node.storage.selectors import current_storage, storage_in_use, stored_files
 from node.storage.services import files_drop
 from node.volume.people import folder_name, owners_part
+from workers.storage.groups import in_groups
 from workers.storage.site import objects
 from workers.storage.site.objects import ROWS_AT_ONCE, Item
 
@@ -66,7 +66,7 @@ class StoredChunks:
     def sizes(self, digests: Iterable[str]) -> dict[str, int]:
         """Return the size of those chunks that are there, and keep them for a while."""
         sizes: dict[str, int] = {}
-        for some in _groups(digests, ROWS_AT_ONCE):
+        for some in in_groups(digests, ROWS_AT_ONCE):
             rows = self._kept([PARTS + digest for digest in some])
             sizes |= {name.removeprefix(PARTS): size for name, size in rows.values_list("name", "size_bytes")}
         return sizes
@@ -76,7 +76,7 @@ class StoredChunks:
         if current_storage() is None:
             return
         there = self.sizes(digests)
-        for some in _groups((digest for digest in digests if digest not in there), CHUNKS_AT_ONCE):
+        for some in in_groups((digest for digest in digests if digest not in there), CHUNKS_AT_ONCE):
             objects.put(self.group, [Item(PARTS + digest, read(digest)) for digest in some])
 
     def read(self, digest: str) -> bytes | None:
@@ -116,7 +116,7 @@ class StoredChunks:
         """Drop the chunks that are not needed, and for which nobody has asked since `before`."""
         rows = self._unused(PARTS, before)
         going = [name for name in rows.values_list("name", flat=True) if not needed(name.removeprefix(PARTS))]
-        for some in _groups(going, ROWS_AT_ONCE):
+        for some in in_groups(going, ROWS_AT_ONCE):
             files_drop(rows.filter(name__in=some))
 
     def _rows(self, kind: str) -> QuerySet[StoredFile]:
@@ -131,9 +131,3 @@ class StoredChunks:
         if (stale := rows.filter(used_at__lt=now - timedelta(seconds=NUMBERS.files_kept_s / 100))).exists():
             stale.update(used_at=now)
         return rows
-
-
-def _groups(names: Iterable[str], size: int) -> Iterator[list[str]]:
-    rest = iter(names)
-    while some := list(islice(rest, size)):
-        yield some

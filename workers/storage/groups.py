@@ -1,0 +1,16 @@
+"""Cuts a stream of items into lists, as `itertools.batched` does from Python 3.12 on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TypeVar
+
+Item = TypeVar("Item")
+
+
+def in_groups(items: Iterable[Item], size: int) -> Iterator[list[Item]]:
+    """Yield lists of `size` items; the last may have fewer."""
+    rest = iter(items)
+    while some := list(islice(rest, size)):
+        yield some
