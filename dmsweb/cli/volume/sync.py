@@ -84,7 +84,7 @@ class Sides:
     "--chown",
     default="",
     metavar="UID:GID",
-    help="Owner of the files in the volume; default: that of their folder.",
+    help="Owner of the files in the volume; default for new ones: that of the sync's top folder.",
 )
 @on_machine
 def sync(session: Session, source: str, target: str, delete: bool, chown: str, node: str) -> None:
