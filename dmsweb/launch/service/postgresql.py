@@ -27,7 +27,7 @@ PRIVATE = tuple(
 # PostgreSQL comes with 100. The host node takes up to 90 of them, and each further machine about ten.
 CONNECTIONS = 300
 ADDRESS_WAIT_S = 60
-# What `ensure` returns, also in release 0.3. An operator may have changed `sslmode` and added options.
+# `ensure` returns this form, also in release 0.3. An operator may have changed `sslmode` and added options.
 URL = re.compile(
     rf"postgresql://{NAME}:(?P<password>[^/]+)@(?P<host>[^/,@]+):(?P<port>\d+)/{NAME}\?sslmode=.+"
 )

@@ -25,7 +25,7 @@ import httpx
 SAY_EVERY_S: Final = 5.0
 SILENT_S: Final = 60.0
 TRIES: Final = 5
-# What the hub's client keeps in `.cache/huggingface` of its target. A home has its models and token there, too.
+# The hub's client keeps these in `.cache/huggingface` of its target. A home has its models and token there, too.
 HUB_NOTES: Final = ("download", "trees", ".gitignore", "CACHEDIR.TAG")
 
 
