@@ -30,6 +30,8 @@ allocations:
         - WEBUI_AUTH=False
         # With a new key at each start, open tabs would lose their session.
         - WEBUI_SECRET_KEY_FILE=/app/backend/data/.webui_secret_key
+        # Otherwise the page offers its tools to each model, and Ollama refuses every chat with one that has none.
+        - DEFAULT_MODEL_PARAMS={"function_calling":"legacy"}
       expose: [8080]
     volume:
       - {type: local, src: chat, mount_destination: /app/backend/data}
