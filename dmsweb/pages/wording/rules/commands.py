@@ -85,7 +85,17 @@ PAGES: Final[Mapping[str, Page | None]] = {
         None, "up", "down", "status", "doctor", "worker", "backup", "translate", "key", "actor", "forward"
     ),
     **_each(None, "exec --url", "volume copy", "volume cancel", "user login-link", "user machine-user"),
-    **_each(None, "cap new", "cap anchor", "cap remove", "service-token", "logger", "run", "site template"),
+    **_each(
+        None,
+        "cap new",
+        "cap anchor",
+        "cap remove",
+        "service-token",
+        "logger",
+        "run",
+        "site template",
+        "install",
+    ),
 }
 
 # Options that a hint names without a command, and the words for them on a page.

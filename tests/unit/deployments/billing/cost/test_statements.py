@@ -100,12 +100,12 @@ def test_a_difference_is_shown_with_its_lines_and_the_smaller_amount_counts(node
 
 def test_a_requestor_signs_no_more_than_its_own_meter_has(lab, machine):
     for name, hours in (("web", 2), ("forgotten", 5)):
-        charged(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="ada").save()
+        charged(lab.did, BEGIN, hours * HOUR, given=False, subject=name, person_name="alice").save()
     machine.goes_to(2027, 4, 1, 1)
     lab.sends(claimed(lab, web=3, invented=100))
     row = Statement.objects.get()
     assert (row.standing, row.totals[0]["amount"], row.differences) == ("unsigned", "2.00", 3)
-    assert "ada" not in json.dumps(row.document)
+    assert "alice" not in json.dumps(row.document)
     lab.sends(row.paper.signed(lab.other.key))
     assert Statement.objects.values_list("standing", "untold").get() == ("unpaid", False)
 
