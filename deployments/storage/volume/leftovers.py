@@ -34,7 +34,9 @@ class Leftover:
 
 def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity) -> list[Leftover]:
     """Return the volumes that the deployments `going` have mounted in any version, on any node."""
-    mounted = _mounts(Allocation.objects.filter(deployment__in=going))
+    # A move that has failed leaves instances which never ran. A volume at its target is somebody's copy.
+    instances = Allocation.objects.filter(deployment__in=going)
+    mounted = _mounts(instances.exclude(current=False, execution_id="", started_at=None))
     names = Deployment.objects.filter(pk__in=going).values("name")
     found = Volume.objects.filter(owner=deployment.owner, delete_wanted=False).select_related("node", "owner")
     found = found.filter(Q(name__in={name for _, name in mounted}) | Q(deployment_name__in=names))

@@ -143,7 +143,9 @@ class Walker:
         try:
             wait_for(lambda: self.listed().keys() == volumes.keys())
         except AssertionError:
-            assert sorted(self.listed()) == sorted(volumes), "rules 1 and 3: the site has other volumes"
+            listed = self.listed().keys()
+            more, lost = sorted(listed - volumes.keys()), sorted(volumes.keys() - listed)
+            assert not (more or lost), f"rules 1 and 3: the site also has {more}, and lacks {lost}"
         for (owner, name, node), number in self.listed().items():
             volume, read = volumes[owner, name, node], self._rows(owner, number)
             assert not volume.rows - read, f"rule 1: {owner}/{name} on {node} has lost rows"

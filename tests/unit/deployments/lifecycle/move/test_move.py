@@ -25,6 +25,7 @@ from deployments.models import Deployment, Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.services.stop import stop_ask
 from deployments.storage.transfer.services import transfer_end, transfer_open, transfer_set
+from deployments.storage.volume.leftovers import leftovers_of
 from node.backup.models import Snapshot
 from node.machine.services.drain import drain, undrain
 from node.models import Node, Reservation, Volume
@@ -279,6 +280,17 @@ def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
     assert places(row) == {"db": there, "web": there} and volumes() == {there}
     move(row, here.peer_id)
     assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
+
+
+def test_a_volume_that_has_kept_a_move_away_is_not_deleted_with_the_deployment(here: Node) -> None:
+    row, there = shop(here), another()
+    Volume.objects.create(node=there, owner=row.owner, folder="f", name="data")
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"]["here"]["peer"] = there.peer_id
+    changed(row, given)
+    played(row)
+    assert places(row) == {"db": here, "web": here}
+    assert [one.volume.node for one in leftovers_of(row, [row.pk], row.owner)] == [here]
 
 
 def test_another_peer_under_another_name_of_the_node_is_refused_until_the_volumes_are_there(
