@@ -77,6 +77,16 @@ def source(machine: Machine, *arguments: str, check: bool = True) -> Any:
     return machine.run("env", "PYTHONDONTWRITEBYTECODE=", str(ROOT / "dms"), *arguments, check=check)
 
 
+def only_container(machine: Machine) -> str:
+    """Return the id of the machine's container. After each start, a node tries its firewall with three more."""
+
+    def alone() -> str:
+        running = machine.run("docker", "ps", "-q").stdout.split()
+        return running[0] if len(running) == 1 else ""
+
+    return wait_for(alone, what="a single container", every_s=0.5)
+
+
 class Lab:
     """Two machines of one site, and commands on them."""
 
@@ -92,12 +102,8 @@ class Lab:
         return {node["name"]: node for node in self.dms("get", "nodes")["items"]}
 
     def containers(self) -> set[str]:
-        """Return the ids of all containers that run on both machines."""
-        return {
-            line
-            for machine in (self.first, self.second)
-            for line in machine.run("docker", "ps", "-q").stdout.split()
-        }
+        """Return the id of the one container of each machine."""
+        return {only_container(machine) for machine in (self.first, self.second)}
 
 
 @pytest.fixture(scope="module")
@@ -216,7 +222,7 @@ def test_uninstall_removes_what_was_installed(lab):
     for path in INSTALLED:
         assert lab.first.run("test", "-e", path, check=False).returncode, path
     assert lab.first.run("id", "dms", check=False).returncode
-    assert lab.containers() == set()
+    assert not any(machine.run("docker", "ps", "-q").stdout for machine in (lab.first, lab.second))
     ask = ("runuser", "-u", "postgres", "--", "psql", "-Atc", "SELECT datname FROM pg_database")
     assert "dms" not in lab.first.run(*ask).stdout.split()
 
@@ -249,9 +255,9 @@ def test_a_site_of_the_first_release_is_taken_over_with_its_container(alone, rel
     old("onboard", "--cpu", "1", "--ram", "3GiB", "--disk", "1GiB", "--no-gpu")
     peer = json.loads(old("get", "nodes", "--json").stdout)["items"][0]["peer_id"]
     old("deploy", "-f", "-", "--name", "kept", "--wait", stdin=SERVICE.format(peer=peer))
-    before = machine.run("docker", "ps", "-q").stdout
+    before = only_container(machine)
     source(machine, "install")
-    assert machine.run("docker", "ps", "-q").stdout == before != ""
+    assert only_container(machine) == before
     (kept,) = json.loads(machine.run("dms", "get", "deployments", "--json").stdout)["items"]
     assert (kept["name"], kept["status"]) == ("kept", "Running")
 
@@ -270,7 +276,7 @@ def _rows(machine: Machine) -> dict[str, Any]:
 
 def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
     install = (str(ROOT / "dms"), "install", "--address", alone.address)
-    before, containers = _rows(alone), alone.run("docker", "ps", "-q").stdout
+    before, container = _rows(alone), only_container(alone)
     # Some machines have PostgreSQL's programs, but no cluster.
     alone.run(
         "sh", "-c", "pg_lsclusters --no-header | while read -r a b _; do pg_dropcluster --stop $a $b; done"
@@ -284,7 +290,7 @@ def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
     source(alone, *install[1:])
     assert "DATABASE_URL" in alone.run("cat", "/etc/dms/environment").stdout
     assert _rows(alone) == before
-    assert alone.run("docker", "ps", "-q").stdout == containers != ""
+    assert only_container(alone) == container
     assert alone.run("ls", "/var/lib/dms/db").stdout.split() == ["migrated.json", "postgresql"]
 
 
