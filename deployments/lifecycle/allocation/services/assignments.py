@@ -56,7 +56,7 @@ def _draining(rows: Sequence[Allocation]) -> set[str]:
     """Return the retired instances that may take a `drain_period` of their own."""
     keys = [row.pk for row in rows if row.desired == Desired.RETIRE and row.status == Status.RUNNING]
     chosen = Allocation.objects.filter(
-        pk__in=keys, must_leave="", spec__execution__params__drain_period__gt=0
+        pk__in=keys, must_leave="", spec__execution__params__has_key="drain_period"
     )
     return set(chosen.values_list("pk", flat=True)) if keys else set()
 

@@ -18,6 +18,8 @@ from tests.unit.deployments import world
 from workers.executors.base import Cause, Execution, State
 from workers.runner import ending, reconciliation, sync
 
+DRAINS = {"drain_period": "5m"}
+
 
 @pytest.mark.django_db
 def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
@@ -121,8 +123,11 @@ def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize(("desired", "wish"), [("retire", Wish.DRAIN), ("stop", Wish.STOP)])
-def test_only_a_retired_service_gets_the_lane_of_those_that_drain(desired, wish):
-    row = running("service", drain_period="5m")
+@pytest.mark.parametrize(
+    ("desired", "execution", "wish"),
+    [("retire", DRAINS, Wish.DRAIN), ("stop", DRAINS, Wish.STOP), ("retire", {}, Wish.STOP)],
+)
+def test_only_a_retired_service_gets_the_lane_of_those_that_drain(desired, execution, wish):
+    row = running("service", **execution)
     Allocation.objects.update(desired=desired)
     assert [one.wish for one in assignments_on(row.node_id, (), timezone.now())] == [wish]
