@@ -59,7 +59,6 @@ ELSEWHERE = {
     "docker login -u YOUR-USER-NAME  # more": "registry login",
     "docker search docker/welcome-to-docker": "images",
     "docker image history docker/welcome-to-docker": "images",
-    "docker volume create todo-db": "run -v NAME:/data",
     "docker run -dp 127.0.0.1:3000:3000 --mount type=volume,src=todo-db,target=/etc/todos getting-started": "run -v",
     'docker run -it --mount type=bind,src="$(pwd)",target=/src ubuntu bash': "run --upload DIR",
     "docker run -P nginx": "run -p 80",
@@ -242,3 +241,8 @@ def test_the_lines_of_compose_bring_a_project_up_and_down(typed: Shell, folder: 
     typed("docker compose up -d")
     assert "composetest_data" in typed("docker compose down --volumes")
     assert "composetest" not in typed("docker volume ls  # more")
+
+
+def test_a_volume_can_be_made_before_its_first_use(typed: Shell) -> None:
+    typed("docker volume create hello")
+    assert "hello" in typed("docker volume ls")

@@ -24,7 +24,8 @@ from node.alarm import services as alarms
 from node.alarm.services import grants_tell, sites_tell
 from node.firewall.rules.egress import Proof
 from node.firewall.services import record
-from node.models import Peer
+from node.hosts.services import leader_announce
+from node.models import Leadership, Peer
 from node.notice.rules.kinds import ABOUT, Kind
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
@@ -77,7 +78,7 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     backups.work()
     patch.setattr(OUTSIDE, "probe", StillProbe(usage(disk_free_bytes=GIB)))
     monitor.sample()
-    beat(make_node(), timezone.now() - timedelta(minutes=2), starting=True)
+    beat(lost := make_node(), timezone.now() - timedelta(minutes=2), starting=True)
     newly_lost(timezone.now() - timedelta(minutes=1))
     record(site.node, Proof(False, "a guest has reached the host"))
     monitor.troubles()
@@ -91,6 +92,8 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
         known(site, there)
         peers.greet_back(Peer.objects.get().pk)
     sites_tell(timezone.now() + timedelta(minutes=5), with_lost_work=())
+    Leadership.objects.create(holder=site.node.peer_id, announced=lost.peer_id, since=timezone.now())
+    leader_announce(site.node, timezone.now())
 
 
 def news_of_money(site: House) -> None:
