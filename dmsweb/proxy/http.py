@@ -24,6 +24,7 @@ Send = Callable[[Message], Awaitable[None]]
 Watch = AbstractAsyncContextManager[None]
 CLEAR_S = 1.0
 READ_AHEAD_BYTES = 1 << 20
+LEAVING = ("http.disconnect", "websocket.disconnect")
 
 
 class Client:
@@ -41,7 +42,7 @@ class Client:
         size = 0
         while size < READ_AHEAD_BYTES:
             self._ahead.append(message := await self._receive())
-            if message["type"] == "http.disconnect":
+            if message["type"] in LEAVING:
                 return
             size += len(message.get("body", b""))
         await asyncio.Event().wait()

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import SLEEPING, WAKING
 from deployments.access.open.traffic import Caller
-from dmsweb.proxy.http import Message, Receive, Scope, Send, target_of
+from dmsweb.proxy.http import LEAVING, Message, Receive, Scope, Send, target_of
 from dmsweb.proxy.meter import METER
 from dmsweb.proxy.rules.use import Polls, Sender, is_from_page, sender_of
 
@@ -59,7 +59,7 @@ class Metered:
             content = message.get("bytes") or message.get("text") or ""
             if not (self._from_page and self._messages.has_message(content, time.monotonic())):
                 METER.use(self._caller.deployment_id)
-        self._left |= message["type"] == "http.disconnect"
+        self._left |= message["type"] in LEAVING
         return message
 
     async def send(self, message: Message) -> None:

@@ -16,9 +16,9 @@ from websockets.uri import parse_uri
 from capabilities.rules.numbers import NUMBERS
 from deployments.access.open.routes import Copy
 from deployments.outside import Unopened
-from dmsweb.proxy.http import Receive, Scope, Send, Watch, target_of
+from dmsweb.proxy.http import Client, Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
-from dmsweb.proxy.rules.headers import SERVICE_TOKEN, Headers, to_browser
+from dmsweb.proxy.rules.headers import SUBPROTOCOLS, Headers, items_of, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
 from workers.streams.connection.copies import Way, connect_to
 
@@ -48,10 +48,11 @@ class ServiceSocket(ClientConnection):
 
 async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch) -> None:
     """Open a WebSocket to the service and pass messages on until either side closes. Raises Unopened before that."""
-    service = await _opened(way, scope, headers, send)
+    client = Client(receive)
+    service = await _opened(way, scope, headers, client, send)
     if service is None:
         return
-    tasks = [asyncio.ensure_future(work) for work in (_there(service, receive), _back(service, send))]
+    tasks = [asyncio.ensure_future(work) for work in (_there(service, client.receive), _back(service, send))]
     try:
         try:
             async with watch:
@@ -68,21 +69,22 @@ async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send
         await service.close(LEFT)
 
 
-async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> ClientConnection | None:
+async def _opened(
+    way: Way, scope: Scope, headers: Headers, client: Client, send: Send
+) -> ClientConnection | None:
     """Shake hands with the service, then with the browser. Return None if the service refuses."""
     given = dict(scope["headers"])
     # The library's parser would drop a part of the path, such as `;jsessionid=1`.
     uri = replace(
         parse_uri(f"ws://{given[b'host'].decode('latin-1')}"), path=target_of(scope).decode("latin-1")
     )
-
-    offered = [name for name in scope["subprotocols"] if not SERVICE_TOKEN.search(name.encode())]
+    offered = [Subprotocol(name.decode("latin-1")) for name in items_of(headers, SUBPROTOCOLS)]
 
     async def connected(copy: Copy) -> ClientConnection:
         protocol = ClientProtocol(
             uri,
             origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
-            subprotocols=[Subprotocol(name) for name in offered] or None,
+            subprotocols=offered or None,
             max_size=NUMBERS.visit_message_max_bytes,
         )
         _, made = await connect_to(
@@ -100,7 +102,7 @@ async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> Clien
     ]
     agent = given.get(b"user-agent")
     while True:
-        service = await way.open(connected)
+        service = await way.open(connected, client.left)
         try:
             async with asyncio.timeout(NUMBERS.visit_handshake_s):
                 await service.handshake(kept, agent.decode("latin-1") if agent else None)

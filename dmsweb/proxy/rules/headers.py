@@ -25,6 +25,7 @@ FOR_THE_HOST = frozenset(
 OWN_COOKIE = re.compile(rb"(?:__Host-)?dms_(?:session|csrf|visit|call|copy)(?:_\d+)?")
 DOMAIN = re.compile(rb";\s*domain\s*=[^;]*", re.IGNORECASE)
 TOKEN = TOKEN_HEADER.lower().encode()
+SUBPROTOCOLS = b"sec-websocket-protocol"
 # This also finds one that was cut off in copying.
 SERVICE_TOKEN = re.compile(rb"%b[0-9a-f]{32}" % TOKEN_PREFIX.encode())
 API_TOKEN = re.compile(rb"[0-9a-f]{64}")
@@ -71,7 +72,12 @@ def doubtful_token(headers: Headers) -> str:
 
 def listed(headers: Headers, header: bytes) -> list[bytes]:
     """Return the items of a header that is a list, in small letters."""
-    return [item.strip().lower() for name, value in headers if name == header for item in value.split(b",")]
+    return [item.lower() for item in items_of(headers, header)]
+
+
+def items_of(headers: Headers, header: bytes) -> list[bytes]:
+    """Return the items of a header that is a list, as they were written."""
+    return [item.strip() for name, value in headers if name == header for item in value.split(b",")]
 
 
 def _named_by_connection(headers: Headers) -> set[bytes]:
@@ -84,7 +90,7 @@ def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "
 
     Some clients repeat their key in a header of their own. So each one with a service token or this `api_token` goes.
     """
-    dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", TOKEN}
+    dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", SUBPROTOCOLS, TOKEN}
 
     def has_token(value: bytes) -> bool:
         return bool(SERVICE_TOKEN.search(value) or (api_token and api_token.encode() in value))
@@ -93,6 +99,10 @@ def to_service(headers: Headers, *, client: str, scheme: str, api_token: str = "
     cookies = (text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name))
     if own := b"; ".join(text for text in cookies if not has_token(text)):
         kept.append((b"cookie", own))
+    if offered := b", ".join(
+        name for name in items_of(headers, SUBPROTOCOLS) if name and not has_token(name)
+    ):
+        kept.append((SUBPROTOCOLS, offered))
     host = next((value for name, value in headers if name == b"host"), b"")
     return [
         *kept,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from deployments.access.open.rules import names_for
+from deployments.access.open.rules import TOKEN_PREFIX, names_for
 from dmsweb.proxy.rules.headers import from_elsewhere, to_browser, to_service
 from dmsweb.proxy.rules.hosts import location, service_host, service_named
 
@@ -90,3 +90,10 @@ def test_nobody_is_led_to_another_host(path: str) -> None:
 def test_a_service_token_in_a_cookie_does_not_reach_the_service():
     sent = [(b"cookie", b"theme=dark; key=dms_" + b"0" * 64)]
     assert dict(to_service(sent, client="192.0.2.7", scheme="http"))[b"cookie"] == b"theme=dark"
+
+
+def test_a_subprotocol_with_a_token_of_the_site_is_not_offered_to_the_service() -> None:
+    api_token, service_token = "a" * 64, TOKEN_PREFIX + "b" * 64
+    sent = [(b"sec-websocket-protocol", f"v1.Kernel, key.{api_token},key.{service_token}, chat".encode())]
+    passed = dict(to_service(sent, client="192.0.2.7", scheme="http", api_token=api_token))
+    assert passed[b"sec-websocket-protocol"] == b"v1.Kernel, chat"

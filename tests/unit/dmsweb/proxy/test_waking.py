@@ -20,6 +20,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import played, service, tree
 from tests.unit.dmsweb.proxy.test_visits_of_copies import application, do, shop, visitor
+from tests.unit.dmsweb.sockets.client import Socket
 from workers.streams.connection import copies
 
 __all__ = ["shop"]
@@ -92,6 +93,15 @@ async def test_a_program_that_has_left_is_held_no_longer(sleeper):
     gone.set()
     assert (await asyncio.wait_for(asking, 30)).status_code == 503
     assert not sleeper.heard
+
+
+async def test_a_websocket_that_has_left_is_held_no_longer(sleeper):
+    talk = Socket(application, "/", [(b"host", b"shop.localhost")])
+    talk.scope["raw_path"] = b"/"
+    await talk.send_input({"type": "websocket.connect"})
+    await until(is_woken)
+    await talk.disconnect()
+    assert talk.future.result() is None and not sleeper.heard
 
 
 async def test_a_namesake_takes_neither_tokens_nor_publication_of_a_sleeper(sleeper):
