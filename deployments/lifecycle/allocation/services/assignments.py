@@ -10,6 +10,7 @@ from uuid import UUID
 from django.db.models import F, Q, QuerySet
 
 from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.services.names import draining
 from deployments.lifecycle.allocation.services.order import stopping_later
 from deployments.lifecycle.allocation.services.recovery import in_turn
 from deployments.lifecycle.allocation.services.uptime import up_from
@@ -29,7 +30,8 @@ def assignments_on(node_id: UUID, ended: Collection[str], now: datetime) -> list
     here = Allocation.objects.filter(node=node_id, status__in=(Status.PENDING, Status.RUNNING))
     changing = here.filter(Q(status=Status.PENDING) | Q(up_at=None) | STOPPING | Q(execution_id__in=ended))
     rows = list(changing.select_related("deployment").only(*FIELDS).order_by("created_at", "pk"))
-    waiting, draining = stopping_later(rows) | _out_of_turn(rows), _draining(rows)
+    waiting = stopping_later(rows) | _out_of_turn(rows)
+    unhurried = draining([row.pk for row in rows if row.desired == Desired.RETIRE])
     return [
         Assignment(
             key=row.pk,
@@ -43,7 +45,7 @@ def assignments_on(node_id: UUID, ended: Collection[str], now: datetime) -> list
             restarting=row.restarting,
         )
         for row in rows
-        if (wish := _wish(row, draining))
+        if (wish := _wish(row, unhurried))
     ]
 
 
@@ -52,18 +54,9 @@ def to_be_killed() -> QuerySet[Allocation]:
     return Allocation.objects.filter(STOPPING, status=Status.RUNNING, grace_s=0, grace_attempt=F("attempt"))
 
 
-def _draining(rows: Sequence[Allocation]) -> set[str]:
-    """Return the retired instances that may take a `drain_period` of their own."""
-    keys = [row.pk for row in rows if row.desired == Desired.RETIRE and row.status == Status.RUNNING]
-    chosen = Allocation.objects.filter(
-        pk__in=keys, must_leave="", spec__execution__params__has_key="drain_period"
-    )
-    return set(chosen.values_list("pk", flat=True)) if keys else set()
-
-
-def _wish(row: Allocation, draining: Collection[str]) -> Wish | None:
+def _wish(row: Allocation, unhurried: Collection[str]) -> Wish | None:
     if row.stopping:
-        return Wish.DRAIN if row.pk in draining else Wish.STOP
+        return Wish.DRAIN if row.pk in unhurried else Wish.STOP
     if row.status == Status.RUNNING:
         return Wish.RUN
     if row.desired == Desired.STANDBY:

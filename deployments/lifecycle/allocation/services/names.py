@@ -87,20 +87,26 @@ def hands_over(allocation: Allocation) -> bool:
 
 
 def drain_chosen_s(allocation: Allocation) -> float:
-    """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0.
+    """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0."""
+    chosen_s = allocation.declared.drain_s
+    return chosen_s if chosen_s and draining([allocation.pk]) else 0.0
 
-    It does not outlast a stop of its deployment, or the notice of its machine's owners. A job stops with its last copy.
+
+def draining(keys: Collection[str]) -> set[str]:
+    """Return those of some instances that may take a `drain_period` of their own now.
+
+    It does not outlast a stop of the deployment, or the notice of the machine's owners. A job stops with its last copy.
     """
-    if not (chosen_s := allocation.declared.drain_s):
-        return 0.0
-    rows = Allocation.objects.filter(pk=allocation.pk, desired=Desired.RETIRE, status=Status.RUNNING)
+    rows = Allocation.objects.filter(pk__in=keys, desired=Desired.RETIRE, status=Status.RUNNING)
+    rows = rows.filter(spec__execution__params__has_key="drain_period")
     wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
     now = timezone.now()
     rows = rows.filter(wanted).exclude(Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now))
-    for preferences, did in rows.values_list("node__preferences", "deployment__owner__did"):
-        hours = preferences.get(GUEST_HOURS)
-        return 0.0 if hours and not is_open(hours, now) and is_guest(hours, did) else chosen_s
-    return 0.0
+    return {
+        key
+        for key, preferences, did in rows.values_list("pk", "node__preferences", "deployment__owner__did")
+        if not (hours := preferences.get(GUEST_HOURS)) or is_open(hours, now) or not is_guest(hours, did)
+    }
 
 
 def copies_of(allocation: Allocation) -> Q:

@@ -9,6 +9,8 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.traffic import INTERVAL_S, INTERVALS, load_add
+from deployments.lifecycle.allocation.rules.assignments import Wish
+from deployments.lifecycle.allocation.services.assignments import assignments_on
 from deployments.lifecycle.allocation.services.names import drain_chosen_s
 from deployments.lifecycle.scaling.services import copies_follow
 from deployments.lifecycle.sleep.rules import Activity
@@ -154,9 +156,10 @@ def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
         "/dms/node/preferences/set",
         Preferences={GUEST_HOURS: {"open": [{"from": "08:00", "to": "18:00"}]}},
     )
-    for hour, seconds in ((17, 300), (18, 0)):
+    for hour, seconds, wish in ((17, 300, Wish.DRAIN), (18, 0, Wish.STOP)):
         monkeypatch.setattr(timezone, "now", lambda hour=hour: now.replace(hour=hour, minute=59))
         assert drain_chosen_s(leaving) == seconds
+        assert [assigned.wish for assigned in assignments_on(leaving.node_id, (), timezone.now())] == [wish]
 
 
 def test_scale_points_to_the_bounds(site):
