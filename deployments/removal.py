@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -20,6 +20,7 @@ from deployments.access.open.publishing import publications_end
 from deployments.billing.usage.services import usage_keep
 from deployments.lifecycle.chain.selectors import open_waits
 from deployments.models import (
+    BEGUN,
     Allocation,
     AllocationSample,
     AllocationTombstone,
@@ -78,10 +79,7 @@ def _mark(keys: list[str], actor: str) -> int:
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
         parts_retire(rows, timezone.now())
-        # An instance that never began still has the count of the attempts before it.
-        begun = Allocation.objects.filter(deployment__in=rows).filter(
-            ~Q(execution_id="") | Q(started_at__isnull=False)
-        )
+        begun = Allocation.objects.filter(BEGUN, deployment__in=rows)
         AllocationTombstone.objects.bulk_create(
             [
                 tombstone(allocation, actor)

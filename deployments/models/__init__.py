@@ -1,6 +1,7 @@
 """The rows of this room, a module for each topic. All other code imports them from here."""
 
 from deployments.models.allocation import (
+    BEGUN,
     RESTARTING,
     STOPPING,
     Allocation,
@@ -48,6 +49,7 @@ __all__ = [
     "DatasetCopy",
     "DatasetVersion",
     "Wait",
+    "BEGUN",
     "LOCK_ORDER",
     "OF_ARRAY",
     "RESTARTING",

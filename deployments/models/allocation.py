@@ -23,6 +23,8 @@ from node.volume.people import keeper
 
 # The attempt that runs has to end: for good, or for the next one.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
+# Its node was told to run it. One that never began still has the count of the attempts before it.
+BEGUN = ~Q(execution_id="") | Q(started_at__isnull=False)
 SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, Desired.STANDBY])
 # It is on its way from one attempt to the next.
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))

@@ -10,7 +10,7 @@ from django.db.models import Q, QuerySet
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import ensemble_in
-from deployments.models import Allocation, Deployment, Schedule
+from deployments.models import BEGUN, Allocation, Deployment, Schedule
 from deployments.rules import states
 from deployments.selectors import visible_to
 from deployments.spec.ensemble.document import volumes_of
@@ -36,7 +36,7 @@ def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity
     """Return the volumes that the deployments `going` have mounted in any version, on any node."""
     # A move that has failed leaves instances which never ran. A volume at its target is somebody's copy.
     instances = Allocation.objects.filter(deployment__in=going)
-    mounted = _mounts(instances.exclude(current=False, execution_id="", started_at=None))
+    mounted = _mounts(instances.filter(BEGUN | Q(current=True)))
     names = Deployment.objects.filter(pk__in=going).values("name")
     found = Volume.objects.filter(owner=deployment.owner, delete_wanted=False).select_related("node", "owner")
     found = found.filter(Q(name__in={name for _, name in mounted}) | Q(deployment_name__in=names))

@@ -109,7 +109,6 @@ class Balancers:
 
 def shape_of(balancer: Balancer, bind_address: str) -> str:
     """Return the label by which a running load balancer is known to fit. Another text would replace them all."""
-    text = repr((replace(balancer, targets=()), bind_address))
-    return hashlib.sha256(
-        text.replace("Balancer(", "Front(", 1).encode()
-    ).hexdigest()  # its name in release 0.3
+    # The class was called `Front` in release 0.3.
+    text = repr((replace(balancer, targets=()), bind_address)).replace("Balancer(", "Front(", 1)
+    return hashlib.sha256(text.encode()).hexdigest()
