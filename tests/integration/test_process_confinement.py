@@ -152,6 +152,15 @@ def test_volumes_are_mounted_with_their_mode(bench: Bench, tmp_path: Path) -> No
     assert not (tmp_path / "fixed" / "x").exists()
 
 
+def test_no_program_of_a_volume_builds_the_sandbox(bench: Bench, tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "umount").write_text("#!/bin/sh\necho planted\n")
+    for path in (tmp_path, tmp_path / "umount"):
+        path.chmod(0o755)
+    monkeypatch.setenv("PATH", f"/opt/site/bin:{os.environ['PATH']}")
+    ended, log = bench.finish("echo", "inside", mounts=(Mount(tmp_path, "/opt/site/bin"),))
+    assert (ended.cause, log) == (Cause.COMPLETED, "inside\n")
+
+
 @pytest.mark.parametrize(
     ("members", "cause", "word"),
     [
@@ -164,6 +173,13 @@ def test_volumes_are_mounted_with_their_mode(bench: Bench, tmp_path: Path) -> No
         ({"ram_bytes": 0}, Cause.START_FAILED, "memory"),
         ({"execution_id": "../escape"}, Cause.START_FAILED, "execution id"),
         ({"mounts": (Mount(Path("/tmp"), "/proc"),)}, Cause.START_FAILED, "/proc"),
+        ({"mounts": (Mount(Path("/tmp"), "//usr/local/bin"),)}, Cause.START_FAILED, "/usr/local/bin"),
+        ({"mounts": (Mount(Path("/tmp"), "/data/../var/tmp/x"),)}, Cause.START_FAILED, "/var/tmp/x"),
+        (
+            {"mounts": (Mount(Path("/tmp"), "/data"), Mount(Path("/tmp"), "/data/link"))},
+            Cause.START_FAILED,
+            "another mount",
+        ),
         ({"params": {"privileged": True}}, Cause.CONFINEMENT, "privileged"),
         ({"params": {"NetworkMode": "host"}}, Cause.CONFINEMENT, "namespace"),
     ],

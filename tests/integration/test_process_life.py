@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from deployments.outside import Command
 from node.workers.stopping import STOPPING, Interrupted
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
@@ -124,6 +125,23 @@ def test_disk_use_is_measured_without_following_links(bench: Bench) -> None:
     name = bench.start("sh", "-c", script).execution_id
     wait_for(lambda: bench.executor.disk_used_bytes(name) > MIB + 4096 * 2, what="the files")
     assert bench.executor.disk_used_bytes(name) <= MIB + 4096 * 4
+
+
+def test_folders_too_deep_to_measure_end_the_sandbox_and_are_deleted(bench: Bench) -> None:
+    name = bench.start("sh", "-c", f"mkdir -p {'d/' * 1100}; sleep 60").execution_id
+    ended = bench.ended(name)
+    assert (ended.cause, ended.detail) == (Cause.DISK_LIMIT, "nested folders more than 200 deep")
+    bench.executor.remove(name)
+    assert not (bench.executor.root / name).exists()
+
+
+def test_a_command_inside_is_killed_for_memory_before_the_site(bench: Bench) -> None:
+    name = bench.start("sleep", "60").execution_id
+    terminal = bench.executor.open_terminal(name, Command(argv=("cat", "/proc/self/oom_score_adj")))
+    try:
+        assert terminal.read() == ("stdout", b"200\n")
+    finally:
+        terminal.close()
 
 
 def test_kill_names_its_cause(bench: Bench) -> None:

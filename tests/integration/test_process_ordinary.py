@@ -50,6 +50,11 @@ if found.available:
     answer["inside"] = [said.decode(), terminal.wait()]
     terminal.close()
     executor.remove("two")
+    hiding = "mkdir -m 300 d; for n in 1 2 3; do head -c 500000 /dev/zero > d/$n; done; chmod 300 .; sleep 20"
+    executor.start(dataclasses.replace(request, execution_id="three", workload=Workload(cmd=("sh", "-c", hiding))))
+    list(executor.logs("three", stream="stdout", follow=True))
+    answer["hiding"] = executor.inspect("three").cause
+    executor.remove("three")
 print(json.dumps(answer))
 """
 
@@ -113,6 +118,7 @@ def test_with_a_delegated_group_it_runs_and_limits(home: Path, backend: str) -> 
         assert answer["available"], answer
         assert answer["log"] == "65534\n"
         assert answer["cause"] == "oom_killed"
+        assert answer["hiding"] == "disk_limit"
         assert answer["inside"] == ["65534\r\n11 80\r\n", 0]
     finally:
         remove(group.folders)

@@ -6,7 +6,7 @@ import hashlib
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -34,7 +34,8 @@ from workers.executors.rules import PATH, is_below, no_command, places_of
 FIRST_ID: Final = 0x7000_0000
 _VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HOSTNAME: Final = re.compile(r"[^A-Za-z0-9-]")
-_RESERVED: Final = ("/", "/proc", "/dev", "/usr", "/etc", "/bin", "/sbin", "/lib", "/lib64", "/sys", "/run")
+# The programs that build the sandbox come from some of these, and others have links that lead out of it meanwhile.
+_CLOSED: Final = (*SYSTEM_FOLDERS, "/etc", "/proc", "/dev", "/sys", "/var/tmp")
 
 
 def check(request: ExecutionRequest) -> None:
@@ -60,12 +61,31 @@ def check(request: ExecutionRequest) -> None:
         faults.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
     if request.ram_bytes <= 0 or request.cpu_centicores <= 0:
         faults.append("a sandboxed process needs limits for memory and CPU")
-    for mount in request.mounts:
-        if os.path.normpath(mount.destination) in _RESERVED or not mount.destination.startswith("/"):
-            faults.append(f"nothing can be mounted at {mount.destination!r}: use a folder such as /data")
+    faults += _mount_faults([_absolute(mount.destination) for mount in request.mounts])
     environment_of(request.workload)
     if faults:
         raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
+
+
+def _absolute(path: str) -> str:
+    """Return a path without `..` and doubled slashes; `normpath` would keep two at its start."""
+    return os.path.normpath(f"/{path.lstrip('/')}")
+
+
+def _mount_faults(destinations: Sequence[str]) -> Iterator[str]:
+    """Yield why folders cannot be mount points. While mounts are made, a link in a volume can lead to the host."""
+    for index, folder in enumerate(destinations):
+        hides_system = any(is_below(system_folder, [folder]) for system_folder in SYSTEM_FOLDERS)
+        if hides_system or folder == "/run" or is_below(folder, _CLOSED):
+            yield f"nothing can be mounted at {folder!r} in a sandbox: use a folder such as /data"
+        elif is_below(folder, [*destinations[:index], *destinations[index + 1 :]]):
+            yield f"{folder!r} lies in another mount, which a sandbox does not allow: mount them side by side"
+
+
+def _system_path() -> str:
+    """Return the PATH of the programs that build the sandbox. A volume could hide any folder but the system's."""
+    folders = map(os.path.realpath, (*os.get_exec_path(), *PATH.split(":")))
+    return ":".join(dict.fromkeys(folder for folder in folders if is_below(folder, SYSTEM_FOLDERS)))
 
 
 def demand_command(request: ExecutionRequest) -> None:
@@ -134,7 +154,7 @@ def prepare(
         (str(folder.path / "etc"), "/etc", True),
         (str(folder.path / "scripts"), "/run/dms", True),
         (str(folder.path / "work"), "/work", False),
-        *((str(mount.source), mount.destination, mount.read_only) for mount in request.mounts),
+        *((str(mount.source), _absolute(mount.destination), mount.read_only) for mount in request.mounts),
     ]
     stage = (
         [("", "root"), *((source, str(index)) for index, (source, _, _) in enumerate(wanted))] if ids else []
@@ -162,8 +182,7 @@ def prepare(
             "node": request.node_did,
         },
         "argv": command_line(backend, inside),
-        "environment": {"PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin", "LC_ALL": "C"},
-        "backend": backend,
+        "environment": {"PATH": _system_path(), "LC_ALL": "C"},
         "ids": ids,
         "stage": stage,
         "join": group.join,

@@ -203,8 +203,9 @@ class Groups:
         for place in places:
             try:
                 make_room(place, own)
-                if (first := place / SITE / "cpu.weight").exists():
-                    _write(first, SITE_WEIGHT)
+                for weight in (place / SITE / "cpu.weight", place / SITE / "io.weight"):
+                    if weight.exists():
+                        _write(weight, SITE_WEIGHT)
                 folder = place / self.name
                 folder.mkdir(exist_ok=True)
                 _enable(folder)

@@ -248,8 +248,8 @@ class ProcessExecutor(Defaults):
         group = folder.request.get("groups", {}).get("procs", "")
         try:
             used = shim.disk_used(str(folder.path / "work"), group) if folder.exists else 0
-        except FileNotFoundError:
-            return 0  # the execution is just being removed
+        except shim.TooDeep:
+            return 0  # the shim ends it
         return self.disks.note(execution_id, used) if used else 0
 
     def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:

@@ -80,7 +80,7 @@ def limit(request: dict[str, Any]) -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     files = min(4096, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    if size := request["disk_bytes"]:
+    if size := request["file_bytes"]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (size, size))
     if cpus := request["cpus"]:
         os.sched_setaffinity(0, cpus)
@@ -200,6 +200,9 @@ def main(number: int) -> int:
                 return 125
             received += chunk
         request = json.loads(received)
+        # As for the workload. Only a process that can be dumped may write this file.
+        with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
+            file.write(str(request["oom_score"]))
         step = "protecting the helper's memory"
         call(libc.prctl, _PR_SET_DUMPABLE, 0, 0, 0, 0)
         proc = os.open("/proc", os.O_RDONLY | os.O_DIRECTORY)

@@ -2,7 +2,7 @@
 
 A sandbox sees the host's /usr, /bin, /lib and the like read-only. It has its own /etc, /proc, /dev and /tmp, and its
 work folder at /work. The command runs as user 65534, has no network except the loopback and no kernel capabilities,
-and cannot create user namespaces.
+and cannot create user namespaces, unless bubblewrap is older than 0.8.
 """
 
 from __future__ import annotations
@@ -86,14 +86,14 @@ class Inside:
         return ["/usr/bin/env", "-i", *pairs, "/bin/sh", "-c", INIT, "dms", self.directory, *self.command]
 
 
-def lacking(backend: str, path: str | None = None) -> list[str]:
+def lacking(backend: str) -> list[str]:
     """Return the programs that the back-end needs and PATH lacks."""
-    return [tool for tool in TOOLS[backend] if not _find(tool, path)]
+    return [tool for tool in TOOLS[backend] if not _find(tool)]
 
 
-def _find(tool: str, path: str | None = None) -> str | None:
+def _find(tool: str) -> str | None:
     """Return the path of a program. pivot_root is in sbin, which users seldom have on PATH."""
-    wanted = os.environ.get("PATH", os.defpath) if path is None else path
+    wanted = os.environ.get("PATH", os.defpath)
     return shutil.which(tool, path=f"{wanted}:/usr/sbin:/sbin" if tool == "pivot_root" else wanted)
 
 

@@ -11,11 +11,14 @@ import json
 import os
 import select
 import signal
+import stat
 import sys
 import time
+from collections.abc import Iterator
 
 READ_BYTES = 65_536
 MARK_NS = 100_000_000
+DEPTH_MAX = 200
 PIDS_DETAIL = "reached its limit of {limit} processes, and {times} more were refused"
 
 
@@ -90,24 +93,50 @@ def kill_all(path: str, within_s: float = 5.0) -> bool:
     return True
 
 
+class TooDeep(Exception):
+    """Folders are nested so deeply that their size is not measured."""
+
+
+def _entries(name: str, above: int | None = None, depth: int = 0) -> Iterator[os.stat_result]:
+    """Yield the status of everything below a folder. What is removed or replaced meanwhile is left out."""
+    if depth > DEPTH_MAX:
+        raise TooDeep(f"nested folders more than {DEPTH_MAX} deep")
+    try:
+        folder = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)
+    except OSError:
+        return
+    try:
+        path = f"/proc/self/fd/{folder}"
+        if not os.access(path, os.R_OK | os.X_OK, effective_ids=True):
+            # A workload can write to a folder that it has made unreadable for a site without root.
+            os.chmod(path, os.fstat(folder).st_mode | stat.S_IRUSR | stat.S_IXUSR)  # noqa: PTH101
+        for entry in os.listdir(path):  # noqa: PTH208
+            try:
+                found = os.stat(entry, dir_fd=folder, follow_symlinks=False)
+            except OSError:
+                continue
+            yield found
+            if stat.S_ISDIR(found.st_mode):
+                yield from _entries(entry, folder, depth + 1)
+    except OSError:
+        return
+    finally:
+        os.close(folder)
+
+
 def disk_used(folder: str, group: str = "") -> int:
     """Return the bytes that a folder occupies, including deleted files that are still open.
 
     Each inode counts as at least 4096 bytes. `group` is the `cgroup.procs` file of the processes whose open files
-    count. Links are never followed.
+    count. Links are never followed. Raises TooDeep.
     """
     total, seen = 0, set()
-    for _, folders, files, handle in os.fwalk(folder, onerror=None):
-        for name in (*folders, *files):
-            try:
-                found = os.stat(name, dir_fd=handle, follow_symlinks=False)
-            except OSError:
+    for found in _entries(folder):
+        if found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode):
+            if found.st_ino in seen:
                 continue
-            if found.st_nlink > 1 and (found.st_mode & 0o170000) != 0o040000:
-                if found.st_ino in seen:
-                    continue
-                seen.add(found.st_ino)
-            total += max(found.st_blocks * 512, 4096)
+            seen.add(found.st_ino)
+        total += max(found.st_blocks * 512, 4096)
     try:
         device = os.stat(folder).st_dev  # noqa: PTH116
     except OSError:
@@ -266,13 +295,22 @@ class Shim:
 
     def check(self) -> None:
         """Kill the sandbox when it exceeds its disk, or keeps forking at the limit of processes."""
-        limit = self.limits["disk_bytes"]
         refused = read_count(self.groups["pids_events"], "max")
-        if limit and (used := disk_used(f"{self.folder}/work", self.groups["procs"])) > limit:
-            self.kill("disk_limit", f"wrote {used} bytes, {limit} were granted")
+        if excess := self.beyond_disk(self.limits["disk_bytes"]):
+            self.kill("disk_limit", excess)
         elif refused - self.refused_forks > self.limits["refused_forks"]:
             self.kill("pids_limit", PIDS_DETAIL.format(limit=self.limits["pids"], times=refused))
         self.refused_forks = refused
+
+    def beyond_disk(self, allowed: int) -> str:
+        """Say how the sandbox uses more than so many bytes of its disk; empty if it does not, or has no limit."""
+        if not (limit := self.limits["disk_bytes"]):
+            return ""
+        try:
+            used = disk_used(f"{self.folder}/work", self.groups["procs"])
+        except TooDeep as fault:
+            return str(fault)
+        return f"wrote {used} bytes, {limit} were granted" if used > allowed else ""
 
     def kill(self, cause: str, detail: str) -> None:
         """Kill the sandbox and store the cause."""
@@ -294,9 +332,7 @@ class Shim:
             pass
         elif out_of_memory:
             cause, detail = "oom_killed", f"needed more memory than its {self.limits['ram_bytes']} bytes"
-        elif limit and (
-            code == 128 + signal.SIGXFSZ or disk_used(f"{self.folder}/work", self.groups["procs"]) >= limit
-        ):
+        elif limit and (code == 128 + signal.SIGXFSZ or self.beyond_disk(limit - 1)):
             cause, detail = "disk_limit", f"filled its disk of {limit} bytes"
         elif refused:
             cause = "pids_limit"

@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command
 from workers.executors import rules as shell
 from workers.executors import sessions
@@ -84,8 +85,9 @@ class ProcessTerminal:
             "pid": first,
             "join": request["join"],
             "cpus": request["cpus"],
+            "oom_score": NUMBERS.workload_oom_score,
             # A sandbox of an earlier release has one limit for both.
-            "disk_bytes": request["limits"].get("file_bytes", request["limits"]["disk_bytes"]),
+            "file_bytes": request["limits"].get("file_bytes", request["limits"]["disk_bytes"]),
             "argv": shell.argv_of(command),
             "environment": environment | shell.additions(command, environment, self.handle),
             "directory": directory,

@@ -4,12 +4,23 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 
 def remove_folder(path: Path) -> str:
     """Delete a folder and its content. Return the first error if something is left, else an empty text."""
+    try:
+        return _remove_opened(path)
+    except RecursionError:  # Python before 3.13 calls itself for each level of folders
+        if os.geteuid():
+            subprocess.run(["chmod", "-R", "u+rwX", "--", path], capture_output=True, check=False)
+        removing = subprocess.run(["rm", "-rf", "--", path], capture_output=True, check=False)
+        return removing.stderr.decode(errors="replace").partition("\n")[0][-500:]
+
+
+def _remove_opened(path: Path) -> str:
     left = _remove_tree(path)
     if not left or not os.geteuid():
         return left
