@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from deployments.access.exec.rules import LOGIN
 from deployments.outside import Command
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
@@ -20,7 +21,8 @@ from workers.executors.order import Mount
 from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
 
 
-def test_a_guest_without_docker(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kept", [False, True], ids=["its own disk", "a volume"])
+def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
     require("qemu")
     require("cgroup")
     require("bwrap")
@@ -32,7 +34,10 @@ def test_a_guest_without_docker(tmp_path: Path) -> None:
     assert found.available and "alone" in (found.platforms or ()), found
     bench = Bench(executor, tmp_path / "home", "did:key:vm-alone")
     params = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "image": "/files/disk.raw"}
-    request = bench.request(ram_bytes=300 * MIB, mounts=(Mount(files, "/files", read_only=True),))
+    (volume := tmp_path / "volume").mkdir()
+    volume.chmod(0o777)
+    mounts = (Mount(files, "/files", read_only=True), *([Mount(volume, "/guest")] if kept else []))
+    request = bench.request(ram_bytes=300 * MIB, mounts=mounts)
     request = replace(request, workload=Workload.of(params))
     with pytest.raises(ExecutorError, match="no network on this node"):
         executor.start(replace(request, ports=(PortBinding(0, 22),)))
@@ -43,6 +48,12 @@ def test_a_guest_without_docker(tmp_path: Path) -> None:
         assert has_guests(bench.home)
         command = executor.open_terminal(name, Command(argv=("uname",)))
         assert (command.read(), command.read(), command.wait()) == (("stdout", b"Linux\n"), None, 0)
+        for refused, why in (
+            (Command(argv=("id",), user="ann"), "as root"),
+            (Command(argv=LOGIN), "own SSH"),
+        ):
+            with pytest.raises(ExecutorError, match=why):
+                executor.open_terminal(name, refused)
         with socket.create_server(("127.0.0.1", 0)) as server:
             server.settimeout(0)
             port = str(server.getsockname()[1])
@@ -58,3 +69,4 @@ def test_a_guest_without_docker(tmp_path: Path) -> None:
     finally:
         executor.remove(name)
     assert not has_guests(bench.home)
+    assert (volume / "disk.qcow2").exists() == kept

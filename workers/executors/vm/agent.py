@@ -16,6 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from deployments.access.exec.rules import LOGIN
+from deployments.outside import Command
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 from workers.network.bridges import locked
@@ -65,8 +67,17 @@ def not_understood() -> ExecutorError:
 class AgentCommand:
     """A command in a guest; implements `deployments.outside.Terminal`."""
 
-    def __init__(self, agent: Agent, argv: tuple[str, ...]) -> None:
-        self._agent = agent
+    def __init__(self, agent: Agent, command: Command) -> None:
+        self._agent, argv = agent, command.argv
+        if argv[: len(LOGIN)] == LOGIN:
+            detail = (
+                "commands in a virtual machine get no input, which ssh needs: use the guest's own SSH server"
+            )
+            raise ExecutorError(Cause.START_FAILED, detail)
+        if command.user not in ("", "root", "0"):
+            raise ExecutorError(
+                Cause.START_FAILED, "a command in a virtual machine runs as root: leave the user out"
+            )
         started = agent.ask("guest-exec", path=argv[0], arg=list(argv[1:]), **{"capture-output": True})
         try:
             self._pid = int(started["pid"])

@@ -23,7 +23,7 @@ from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
 from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
-from workers.executors.vm.guest import disks_of, firmware_of, qemu, seed_of
+from workers.executors.vm.guest import disks_of, firmware_of, keeps_disks, qemu, seed_of
 
 # The only folder of a sandbox that counts as its disk.
 WORK: Final = "/work"
@@ -74,7 +74,7 @@ class SandboxedVmExecutor(ProcessExecutor):
         if command.files or command.attach or not command.argv:
             detail = "without Docker on the node, a virtual machine's console can only be read; commands work"
             raise ExecutorError(Cause.START_FAILED, detail)
-        return AgentCommand(self._agent(execution_id), command.argv)
+        return AgentCommand(self._agent(execution_id), command)
 
     def end_terminal(self, execution_id: str, handle: str) -> None:
         """Kill a command in the guest."""
@@ -86,7 +86,7 @@ class SandboxedVmExecutor(ProcessExecutor):
 
     def _agent(self, execution_id: str) -> Agent:
         def run(words: list[str]) -> bytes:
-            argv = ("env", f"GUEST={WORK}", "sh", "-c", image.ASK_AGENT, "ask-agent", *words)
+            argv = ("sh", "-c", image.ASK_AGENT, "ask-agent", *words)
             asking = ProcessExecutor.open_terminal(self, execution_id, Command(argv=argv))
             try:
                 asking.close_input()
@@ -105,13 +105,14 @@ def _in_sandbox(request: ExecutionRequest) -> ExecutionRequest:
             "a virtual machine has no network on this node, because Docker is missing: leave its ports out"
         )
         raise ExecutorError(Cause.START_FAILED, detail)
-    seed = dict(seed_of(request))
+    seed, kept = dict(seed_of(request)), keeps_disks(request)
+    folder = image.FOLDER if kept else WORK
     line = [
         *("sh", "-c", image.START_GUEST, "start-guest"),
         *(word for disk in disks_of(request) for word in disk),
         "--",
-        *qemu(request, kvm=False, seeded=bool(seed), folder=WORK),
+        *qemu(request, kvm=False, seeded=bool(seed), folder=folder),
     ]
-    environment = {"GUEST": WORK} | seed | firmware_of(request)
+    environment = {"GUEST": folder, "KEPT": "1" if kept else ""} | seed | firmware_of(request)
     variables = tuple(f"{name}={text}" for name, text in environment.items())
     return replace(request, workload=Workload(cmd=tuple(line), environment=variables))

@@ -14,7 +14,7 @@ from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import chunks_of
 
 LEAVE = b"\x1d"  # Ctrl-], as in telnet
-INTERRUPT, END = b"\x03", b"\x04"
+INTERRUPT = b"\x03"
 GREETING = (
     b"This is the console of a virtual machine. Press Enter to see its prompt, and Ctrl-] to leave.\r\n"
 )

@@ -69,7 +69,7 @@ class VmExecutor(DockerExecutor):
         super().remove(execution_id)
 
     def listening(self, execution_id: str) -> frozenset[str] | None:
-        """Return the ports that the ensemble names. Any other one is open only because a neighbour has tried it."""
+        """Return the published ports. Any other one is open only because a neighbour has tried it."""
         document = self._document(execution_id)
         found = super().listening(execution_id)
         return found & {*(document["Config"].get("ExposedPorts") or ())} if found and document else found
@@ -91,7 +91,7 @@ class VmExecutor(DockerExecutor):
         if command.files or command.attach:
             raise ExecutorError(Cause.START_FAILED, "a virtual machine keeps its files to itself: use SSH")
         if command.argv:
-            return AgentCommand(self._agent(execution_id), command.argv)
+            return AgentCommand(self._agent(execution_id), command)
         return Console(self._engine, document)
 
     def end_terminal(self, execution_id: str, handle: str) -> None:

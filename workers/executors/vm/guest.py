@@ -33,6 +33,11 @@ VIDEO: Final = "VGA,vgamem_mb=4,addr=0x1e"
 NO_PCI, ENDS_BY_REBOOT = "pci=off", "reboot=k"
 
 
+def keeps_disks(request: ExecutionRequest) -> bool:
+    """Say whether the folder of the guest's disks is a volume."""
+    return any(mount.destination == FOLDER for mount in request.mounts)
+
+
 def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> ExecutionRequest:
     """Return the request for the container with the guest.
 
@@ -41,7 +46,6 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     disks = list(disks_of(request))
     seed = dict(seed_of(request))
     environment = seed | firmware_of(request)
-    kept = any(mount.destination == FOLDER for mount in request.mounts)
     command = [
         START,
         *(word for disk in disks for word in disk),
@@ -53,7 +57,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
         entrypoint=tuple(command),
         environment=(
             *(f"{name}={text}" for name, text in environment.items()),
-            *(["KEPT=1"] if kept else []),
+            *(["KEPT=1"] if keeps_disks(request) else []),
         ),
         user=NOBODY,
         read_only=True,
