@@ -75,10 +75,10 @@ def _mark(keys: list[str], actor: str) -> int:
         )
         usage_keep([row.pk for row in rows], timezone.now())
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
-        sleep_end(rows)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
         parts_retire(rows, timezone.now())
+        sleep_end(rows)
         begun = Allocation.objects.filter(BEGUN, deployment__in=rows)
         AllocationTombstone.objects.bulk_create(
             [

@@ -1,6 +1,6 @@
 """A provider takes what an orchestrator wants of it as the wishes of its job, and reconciles that like any deployment.
 
-Release 0.3 sends the whole wanted part (`part_accept`). Earlier ones commit and start a part in two messages.
+Releases since 0.3 send the whole wanted part (`part_accept`). Earlier ones commit and start a part in two messages.
 """
 
 from __future__ import annotations
@@ -63,7 +63,9 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
             stop_ask(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
         if asked.asleep or deployment.asleep_at:
-            deployment.asleep_at = now if asked.asleep and deployment.stopping else None
+            # A job whose wake this site has refused has ended without a stop.
+            rests = deployment.stopping or deployment.completed_at is not None
+            deployment.asleep_at = now if asked.asleep and rests else None
             deployment.save(update_fields=["asleep_at"])
         advance_without_bids(deployment)
         plan_accept(deployment, asked.network, now)

@@ -113,13 +113,17 @@ def part_release(deployment: Deployment, site: str, now: datetime) -> None:
 
 
 def parts_retire(deployments: Sequence[Deployment], now: datetime) -> None:
-    """Tell the sites that keep containers of these deleted deployments that nothing will start again."""
+    """Tell the sites that keep containers or sleeping jobs of these deleted deployments that they are over."""
     there = (
         Allocation.objects.filter(deployment__in=deployments)
         .exclude(node__site="")
         .exclude(desired=Desired.RETIRE)
     )
-    keeping = set(there.filter(ASKED).values_list("deployment_id", "node__site"))
+    keeping = set(
+        there.filter(ASKED | Q(deployment__asleep_at__isnull=False)).values_list(
+            "deployment_id", "node__site"
+        )
+    )
     for deployment in deployments:
         if sites := {site for key, site in keeping if key == deployment.pk}:
             there.filter(deployment=deployment).update(desired=Desired.RETIRE)

@@ -54,6 +54,7 @@ def job_reported(did: str, report: JobState, now: datetime) -> str:
             return f"round {report.epoch} of {ensemble} was not given to this site"
         if part.whole and part.state == Part.State.WANTED:
             return ""  # the answer to the commit is under way and says more
+        unreached = bool(part.tries)  # taking the report forgets the tries
         report_take(part, report, now)
         if deployment.unreconciled:
             wake(ADVANCE, deployment.pk, queue="orchestrator")
@@ -61,7 +62,7 @@ def job_reported(did: str, report: JobState, now: datetime) -> str:
             ensemble_grant(did, deployment.pk)
         elif report.status not in states.TERMINAL:
             # The part that is under way says which instances are retired, and only those finish their answers.
-            told_soon = part.state == Part.State.REVERTING and part.behind and not (part.whole or part.tries)
+            told_soon = part.state == Part.State.REVERTING and part.behind and not (part.whole or unreached)
             return "" if told_soon else f"round {report.epoch} of {ensemble} is over"
         elif part.state == Part.State.REVERTING:
             part_wake(part)  # only the answer to this site's message ends the part

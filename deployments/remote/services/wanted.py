@@ -1,6 +1,6 @@
 """The message that is due for a part, made from the wishes of its instances.
 
-A site of release 0.3 gets the whole wanted part. For an earlier one, the same wishes become its steps.
+A site of release 0.3 or later gets the whole wanted part. For an earlier one, the same wishes become its steps.
 """
 
 from __future__ import annotations
@@ -102,6 +102,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
     ]
     held = tuple(row.pk for row, wish in zip(rows, wishes, strict=True) if wish.desired is Desired.HOLD)
     goes_on = any(wish.desired not in UNWANTED for wish in wishes)
+    sleeps = part.deployment.asleep_at and wishes  # a site without instances would never hear of the end
     common, ensemble = _described(part, rows if goes_on else (), now)
     request = PartRequest(
         **common.model_dump(exclude_unset=True),
@@ -112,7 +113,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         lease_s=lease.seconds,
         person_name=_name_told(part) if held else None,
         network=plan_for(part),
-        asleep=True if part.deployment.asleep_at and reaches(_release(part), SLEEP_SINCE) else None,
+        asleep=True if sleeps and reaches(_release(part), SLEEP_SINCE) else None,
     )
     return Due(PART, request, part.generation, held)
 

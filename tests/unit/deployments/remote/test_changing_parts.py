@@ -23,6 +23,7 @@ from deployments.remote.rules.leases import SILENT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from deployments.rules.paths import ensemble_path
+from deployments.services.stop import stop_ask
 from deployments.storage.files import behaviors as files
 from deployments.storage.files.messages import JobPartsRequest
 from deployments.storage.secret.messages import AllocationSecretsRequest
@@ -286,6 +287,17 @@ def test_after_the_right_has_ended_an_instance_stops_but_does_not_start(
         True,
         True,
     )
+
+
+def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_over(
+    pair: Deployment, there: Provider
+) -> None:
+    there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
+    stop_ask(pair, "enough")
+    deployment_advance(pair.pk)
+    assert reports(there, pair) == ""  # the part is under way
+    steps(pair)
+    assert "is over" in reports(there, pair)
 
 
 def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House, there: Provider) -> None:

@@ -89,6 +89,14 @@ def test_a_part_that_skips_generations_leads_to_the_same_job(site: Orchestrator)
     assert site.row("two").execution_id
 
 
+def test_a_job_that_has_ended_without_a_stop_sleeps_when_its_deployment_does(site: Orchestrator) -> None:
+    site.run("one")
+    site.stop("one")
+    Deployment.objects.update(desired="run")  # as after a wake that this site has refused
+    site.send(asleep=True)
+    assert site.job.asleep_at is not None
+
+
 def test_a_second_ensemble_node_joins_a_job_that_runs(site: Orchestrator) -> None:
     site.run("one")
     neighbour = Allocation.objects.filter(name="one").values().get()

@@ -6,6 +6,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
+from deployments import removal
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
 from deployments.remote.services.parts import parts_due
@@ -20,7 +21,7 @@ __all__ = ["pair", "release"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 
-def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
+def put_to_sleep(pair, there):
     Peer.objects.update(version=SLEEP_SINCE)
     with transaction.atomic():
         stop_ask(pair, "it sleeps")
@@ -29,8 +30,19 @@ def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
     there.status = "Completed"
     steps(pair)
     assert (pair.parts.get().state, list(parts_due(timezone.now()))) == ("ended", [])
+
+
+def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
+    put_to_sleep(pair, there)
     stop_ask(pair, "enough")
     due = message_due(pair.parts.get(), timezone.now())
     assert due is not None and "Asleep" not in due.payload
     steps(pair)
     assert (pair.parts.get().state, list(parts_due(timezone.now()))) == ("ended", [])
+
+
+def test_a_provider_hears_that_a_sleeper_without_kept_containers_is_deleted(pair, there):
+    put_to_sleep(pair, there)
+    removal.deployments_delete([pair.pk], actor=pair.owner.did)
+    due = message_due(pair.parts.get(), timezone.now())
+    assert due is not None and "Asleep" not in due.payload
