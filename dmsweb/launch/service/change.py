@@ -66,13 +66,13 @@ def apply(wanted: Wanted, say: Callable[[str], object]) -> None:
     with _signals(_interrupt, signal.SIGTERM, signal.SIGHUP):
         try:
             unit.stop()
+            if held:  # before the copy, to which a failure goes back
+                _site_data(before.folder, "hold", ABSENT_S, say)
             # Another host may write meanwhile, and to go back to a copy would lose that.
             if data and "worker" not in wanted.arguments and not membership.is_host(places.HOME):
                 say("copying the databases")
                 _require(wanted.folder, "save", COPY)
                 saved = True
-            if held:
-                _site_data(before.folder, "hold", ABSENT_S, say)
             if moves:
                 say("moving the data to PostgreSQL")
                 _move(wanted)
