@@ -220,7 +220,10 @@ def remembered_port(home: Home) -> int | None:
 def has_site(home: Home) -> bool:
     """Say whether a site of its own has run in this home. A worker node listens on no port, and remembers none."""
     joined = shared.kept(home) or membership.read(home)
-    return home.path("db", "dms.sqlite3").exists() or (not joined and remembered_port(home) is not None)
+    last = table.read_json(home.path("run", "last.json"))
+    # The stock commands and a restore note no start.
+    listened = last["port"] if "port" in last else home.path("secrets", "cli-token").exists()
+    return home.path("db", "dms.sqlite3").exists() or (not joined and bool(listened))
 
 
 def forget_port(home: Home) -> None:

@@ -61,6 +61,7 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
+    _set_aside(site_file)  # the home may be that of another site's host
     own_key = keystore.read_or_make(own_file, passphrase, cost)
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
     keystore.write(site_file, keystore.seal(custody.KEY_NAME, site_key, passphrase, cost))
@@ -79,8 +80,8 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     )
 
 
-def _set_aside(path: Path, new_text: str) -> None:
-    """Keep a secret that is about to be replaced. A site that ran without a supervisor may have rows that need it."""
+def _set_aside(path: Path, new_text: str = "") -> None:
+    """Keep a secret that is about to be replaced. The former site of this home may have rows that need it."""
     if path.exists() and path.read_text() != new_text:
         path.rename(path.with_name(f"{path.name}.before-{time.time_ns()}"))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
+from dmsweb.launch.control import has_site
 from dmsweb.launch.hosts.kit import Kit, kit_unpack
 from dmsweb.launch.shared import Shared
 
@@ -15,3 +16,27 @@ def test_the_secret_that_a_home_had_before_is_kept(tmp_path):
     kit_unpack(home, kit, Shared("postgresql://127.0.0.1/dms", ""))
     assert home.secret("site") == "new"
     assert [path.read_text() for path in home.path("secrets").glob("site.before-*")] == [before]
+
+
+def test_the_key_of_the_site_whose_host_a_home_was_is_kept(tmp_path):
+    (home := Home(tmp_path)).create()
+    keys = []
+    for _ in range(2):
+        kit = Kit(
+            key=PrivateKey.generate().marshal().hex(),
+            files={},
+            settings={},
+            bind="",
+            port=8765,
+            broker_port=6379,
+        )
+        kit_unpack(home, kit, Shared("postgresql://127.0.0.1/dms", ""))
+        keys.append(home.path("key", "dms.json").read_text())
+    assert [path.read_text() for path in home.path("key").glob("dms.json.before-*")] == keys[:1]
+
+
+def test_a_site_on_postgresql_that_no_supervisor_has_started_is_known(tmp_path):
+    (home := Home(tmp_path)).create()
+    assert not has_site(home)
+    home.secret("cli-token")
+    assert has_site(home)
