@@ -31,7 +31,7 @@ INFO: Final = "/dms/node/deployment/info"
 )
 def open_(session: Session, deployment: str, words: tuple[str, ...], browser: bool) -> None:
     """Print the address of the service and open it. Without a name for it, carry its connections until Ctrl-C."""
-    named, port = port_meant(session, deployment, words)
+    named, port = port_meant(session, deployment, words, guess=True)
     payload = {"EnsembleID": deployment, "AllocationName": named, "Port": port, "Web": True}
     answer = session.call(OPEN, payload)
     site = urlsplit(session.client.url)
@@ -49,14 +49,19 @@ def open_(session: Session, deployment: str, words: tuple[str, ...], browser: bo
     asyncio.run(serve(target, None, said=said))
 
 
-def port_meant(session: Session, deployment: str, words: tuple[str, ...]) -> tuple[str, int]:
-    """Return the allocation and the port that the words of a command mean; an empty text is the only allocation."""
+def port_meant(
+    session: Session, deployment: str, words: tuple[str, ...], *, guess: bool = False
+) -> tuple[str, int]:
+    """Return the allocation and the port that the words of a command mean; an empty text is the only allocation.
+
+    A command that lets others in must not `guess` among services: the only one with a port may be a database's console.
+    """
     if len(words) > 2:
         raise click.UsageError("give DEPLOYMENT, maybe ALLOCATION, and maybe PORT")
     named = words[0] if words and not words[0].isdecimal() else ""
     if words and words[-1] != named:
         return named, ports(words[-1])[1]
-    service, port = _web_port(session, deployment, named)
+    service, port = _web_port(session, deployment, named, guess=guess)
     return named or service, port
 
 
@@ -69,7 +74,7 @@ def _show(session: Session, address: str, *, browser: bool, until: str = "") -> 
         session.output.log(f"open it in a browser, with your login; for curl: {DMS} service-token new NAME")
 
 
-def _web_port(session: Session, deployment: str, allocation: str) -> tuple[str, int]:
+def _web_port(session: Session, deployment: str, allocation: str, *, guess: bool) -> tuple[str, int]:
     """Return the only service and port that may speak HTTP. Raises Refusal if there are several or none."""
     rows = session.call(INFO, {"ID": deployment})["Allocations"]
     services = [(row.get("service") or row["name"].partition(".")[2], row) for row in rows]
@@ -80,7 +85,7 @@ def _web_port(session: Session, deployment: str, allocation: str) -> tuple[str, 
     ]
     found = list(dict.fromkeys((service, port) for service, row in chosen for port in row["exposed"]))
     found = [(service, port) for service, port in found if port not in NEVER_HTTP] or found
-    if len(found) == 1:
+    if len(found) == 1 and (guess or len(dict(chosen)) == 1):
         return found[0]
     if not found:
         raise Refusal(
@@ -88,5 +93,7 @@ def _web_port(session: Session, deployment: str, allocation: str) -> tuple[str, 
         )
     listed = ", ".join(f"{name} {port}" for name, port in found[:10])
     raise Refusal(
-        "which_port", f"{deployment} has several ports", hint=f"give ALLOCATION and PORT, one of: {listed}"
+        "which_port",
+        f"{deployment} has several {'ports' if found[1:] else 'services'}",
+        hint=f"give ALLOCATION and PORT, one of: {listed}",
     )

@@ -16,7 +16,16 @@ def site_with(**exposed):
 
 
 def test_the_port_of_a_database_is_no_choice_beside_a_web_server():
-    assert port_meant(site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", ()) == ("web", 8080)
+    assert port_meant(site_with(db=[5432], web=[22, 8080], mailer=[]), "shop", (), guess=True) == (
+        "web",
+        8080,
+    )
+
+
+def test_a_command_that_lets_others_in_guesses_no_service():
+    with pytest.raises(Refusal, match="several services"):
+        port_meant(site_with(web=[], adminer=[8080]), "shop", ())
+    assert port_meant(site_with(web=[22, 8080]), "shop", ()) == ("web", 8080)
 
 
 def test_an_allocation_that_is_named_keeps_its_only_port():
