@@ -19,6 +19,7 @@ from deployments.lifecycle.schedule.runs import locked, run_start, runs_add, run
 from deployments.lifecycle.schedule.selectors import running_of, waiting_of
 from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.removal import deployments_delete
+from deployments.rules.sharing import Level
 from deployments.rules.states import RunState
 from deployments.services.succession import namesakes
 from deployments.spec.ensemble.model import IfRunning, Timing
@@ -90,7 +91,8 @@ def schedule_store(draft: Schedule, now: datetime, *, replaces: bool) -> Schedul
 def _runs_share(schedule: Schedule, team: Team | None) -> None:
     """Give the runs of a locked schedule its next team. A run that its owner has shared otherwise stays so."""
     schedule_announce(schedule)
-    for run in Deployment.objects.filter(series=schedule.series, team=schedule.team):
+    runs = Deployment.objects.filter(series=schedule.series, team=schedule.team)
+    for run in runs.filter(team_level=Level.MANAGE) if schedule.team else runs:
         team_set(run, team, actor=schedule.owner, tell=False)
 
 

@@ -100,6 +100,15 @@ def test_the_past_runs_of_a_schedule_follow_its_team(clock: Clock) -> None:
     assert scene.refusal("status", scene.bob, ID=key).status == 404
 
 
+def test_a_run_with_a_limited_share_does_not_follow_its_schedule(clock: Clock) -> None:
+    team_made(clock)
+    key = clock.scene.ask("schedule/run", ID=clock.set(Team="lab/team")["Schedule"]["ID"])["EnsembleID"]
+    Deployment.objects.filter(pk=key).update(team_level="see")
+    clock.set(Replace=True, Team="")
+    run = Deployment.objects.get(pk=key)
+    assert (str(run.team), run.team_level) == ("lab/team", "see")
+
+
 def test_others_see_and_change_a_schedule_only_through_its_team(clock: Clock) -> None:
     scene = clock.scene
     team_made(clock)
