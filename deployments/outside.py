@@ -100,8 +100,8 @@ class Terminal(Protocol):
 class Command:
     """A command to run inside an allocation. Without `argv` it is a shell: bash, or sh where bash is missing.
 
-    With `attach` there is no command: the input goes to the allocation's own process. With `files`, one of
-    `deployments.rules.browsing.ACTS`, the node itself works on the files, and `argv` has a path and numbers.
+    With `attach` there is no command: the input goes to the allocation's own process. With `files`, a kind of work
+    of `deployments.rules.browsing`, the node itself works on the files, and `argv` has a path and numbers.
     """
 
     argv: tuple[str, ...] = ()

@@ -17,7 +17,6 @@ SshWork = Literal["sftp", "agent"]
 FOR_SSH: Final = frozenset(get_args(SshWork))
 SSH_SINCE: Final = "0.4.0"
 Act = Literal["", FileWork, SshWork]
-ACTS: Final = frozenset(get_args(FileWork))
 # The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
 CopyWork = Literal["send", "receive"]
 COPYING: Final = frozenset(get_args(CopyWork))

@@ -18,7 +18,7 @@ from django.views.decorators.http import require_http_methods
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import Browsed
-from deployments.rules.browsing import CHANGING, SHOWN_BYTES, path_checked, picture, table, text
+from deployments.rules.browsing import SHOWN_BYTES, path_checked, picture, table, text
 from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.pages.requests import demand, refusals_told
 
@@ -112,7 +112,7 @@ def _changed(request: HttpRequest, place: Browsed, path: str) -> HttpResponse:
     """Delete an entry of the folder, or make a folder in it."""
     act, name = request.POST.get("act", ""), request.POST.get("name", "")
     with refusals_told(request):
-        if act not in CHANGING - {"unpack"} or name in ("", ".", "..") or "/" in name:
+        if act not in ("delete", "folder") or name in ("", ".", "..") or "/" in name:
             raise Refusal("invalid_request", f"{name[:80]!r} cannot be the name of a file here")
         place.do(act, f"{path}/{name}")
         messages.info(request, f"{name} is deleted." if act == "delete" else f"The folder {name} is there.")

@@ -51,7 +51,8 @@ _SENTENCES: Final = (
     (r"\braise allocations\.([\w-]+)\.resources\.ram\.size", r"give \1 more memory"),
     (r"\braise allocations\.([\w-]+)\.resources\.disk\.size", r"give \1 more disk"),
     (r"\braise allocations\.([\w-]+)\.max_runtime", r"give \1 a longer max_runtime"),
-    (_BEGIN + r"(?:here|node\d+)\.(?=[A-Za-z0-9])", ""),
+    (_BEGIN + r"here\.(?=[A-Za-z0-9])", ""),
+    (_BEGIN + r"node\d+\.(?=\w[\w-]*+(?!/|[.:]\w))", ""),  # but node1.lab.example is the name of a host
 )
 _TERMS: Final = (
     ("an ensemble node", "a group"),

@@ -58,6 +58,7 @@ def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
         ),
         ("the deadline passed while Provisioning", "the deadline passed while starting"),
         ("name an allocation of the ensemble", "name a service of the deployment"),
+        ("node1.web: it has failed", "web: it has failed"),
         ("ask the node's owner", "ask the machine's owner"),
         ("raise allocations.web.resources.ram.size, or less", "give web more memory, or less"),
     ],
@@ -71,6 +72,7 @@ def test_a_line_has_the_terms_of_the_pages(line: str, shown: str) -> None:
     [
         "the node:22 image is missing",
         "exec: node: not found",
+        "node1.lab.example cannot pull node2.lab:5000/app",
         "allocations.web.ports is no list",
         "write `results: [PATH]` under `allocations`",
         "bob ran 'echo the ensemble'",

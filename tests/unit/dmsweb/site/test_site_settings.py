@@ -252,6 +252,8 @@ def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
     assert own_site_name() == "physics-lab"
     whole = {"section": "first", "name": "physics-lab", "offers": "1", "cpu": 0, "ram": 4, "disk": 10}
     assert client.post("/welcome/", whole).status_code == 422
+    assert 'name="offers" value="1" checked' in client.get("/welcome/").text
+    assert 'name="offers" value="1">' in client.post("/welcome/", {"section": "first", "name": ""}).text
     people.deploy("bob")
     assert 'href="/welcome/"' not in client.get("/").text
 
