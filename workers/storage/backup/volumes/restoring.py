@@ -9,7 +9,7 @@ import subprocess
 import tarfile
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -117,8 +117,9 @@ def _holes_dig(folder: Path) -> None:
     for path in files:
         status = path.lstat()
         if stat.S_ISREG(status.st_mode) and status.st_size > HOLES_FROM_BYTES:
-            # On a file system without holes it fails, and the file stays whole.
-            subprocess.run(["fallocate", "--dig-holes", path], capture_output=True, check=False)
+            # Without that program, or on a file system without holes, the file stays whole.
+            with suppress(FileNotFoundError):
+                subprocess.run(["fallocate", "--dig-holes", path], capture_output=True, check=False)
             os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
