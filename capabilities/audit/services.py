@@ -1,4 +1,4 @@
-"""Seals the audit log once a second, and verifies it."""
+"""Seals the audit log every few seconds, and verifies it."""
 
 from __future__ import annotations
 

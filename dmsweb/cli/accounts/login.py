@@ -21,7 +21,7 @@ POLL_S = 1.0
 KEY_LENGTH = 15  # the first characters of an API token name it
 
 
-@verb("login", help="Log in to a site on another machine. Every command then works there, until logout.")
+@verb("login", help="Log in to a site on another machine. Most commands then work there, until logout.")
 @click.argument("address", metavar="URL")
 @click.option("--browser/--no-browser", default=True, help="Whether to open the page in a browser.")
 def login(session: Session, address: str, browser: bool) -> None:

@@ -186,7 +186,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
         if rows:
             out.table(table(["service", "on", "status", "", "health", "address", "ports"], rows))
         if any(item.get("early_ends") for item in document["allocations"]):
-            out.line(f"what to do: {DMS} logs {document['id'][:8]} --previous shows its last log")
+            out.line(f"its last log: {DMS} logs {document['id'][:8]} --previous")
         for item in document["allocations"]:
             for note in filter(None, [item.get("awaits"), *item.get("notes", "").splitlines()]):
                 out.line(without_groups(f"{item['name']}{round_of(item)}: {note}", groups))

@@ -46,7 +46,6 @@ INSTEAD = {
     **dict.fromkeys(("history", "image history"), _LAYERS),
     "search": f"{DMS} images lists the images here; search a registry on its own pages",
     "system": f"{DMS} prune --all deletes what has ended, and {DMS} resources shows what is used",
-    "volume create": f"a volume begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE",
     "volume prune": f"{DMS} volume list lists the volumes, and {DMS} volume delete NAME deletes one",
     "image prune": f"{DMS} images lists the images, and {DMS} image delete NAME deletes one",
     "compose kill -s": f"send it from inside: {DMS} compose exec SERVICE kill -HUP 1",

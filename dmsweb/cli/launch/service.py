@@ -6,6 +6,7 @@ from typing import IO, Any
 
 import click
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
@@ -63,7 +64,8 @@ def install(
             )
         else:
             out.line(f"ready: {answer['url']}")
-            out.line(f"log in as admin, once within a day: {answer['login']}")
+            minutes = NUMBERS.login_link_lifetime_s / 60
+            out.line(f"log in as admin, once within {minutes:g} minutes: {answer['login']}")
             out.line("later: sudo dms user login-link")
             if address:
                 out.line("the next machine: sudo dms invite --worker prints the command for it")

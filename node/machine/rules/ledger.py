@@ -376,5 +376,5 @@ def not_onboarded() -> Refusal:
         "not_onboarded",
         "machine is not onboarded",
         status=409,
-        hint=f"{DMS} onboard offers half of it; --cpu, --ram and --disk set other amounts",
+        hint=f"{DMS} onboard offers half of its cores and memory; --cpu, --ram and --disk set other amounts",
     )

@@ -64,7 +64,10 @@ def node_give_up(call: Call, *, force: bool) -> int:
 def _refuse(node: Node, call: Call) -> None:
     if node.pk == leader_node().pk:
         raise Refusal(
-            "own_site", f"{node.name} is the host node of the site", status=409, hint="name a worker node"
+            "own_site",
+            f"{node.name} is the host node of the site",
+            status=409,
+            hint="name a worker node; with several hosts, hand the lead over first",
         )
     if node.last_seen_at is not None and away_since(node, call.now) is None:
         raise Refusal(

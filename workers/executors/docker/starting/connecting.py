@@ -8,8 +8,6 @@ from docker import APIClient
 
 from workers.executors.docker.rules.documents import EndpointSettings
 
-# The engine's document of a container's end in a network.
-
 
 def connect(
     client: APIClient, container: str, ends: Mapping[str, EndpointSettings], *, anew: bool = False
