@@ -117,6 +117,8 @@ def lab(db: None, monkeypatch: pytest.MonkeyPatch) -> Lab:
 def step(row: Deployment) -> None:
     """Let the sweeps and the workers do what they can, without the pause between two bidding rounds."""
     for _ in range(2):
+        # Played machines send no reports, and a slow run would lose them.
+        Node.objects.filter(lost_at=None, last_seen_at__isnull=False).update(last_seen_at=timezone.now())
         row.bid_requests.update(created_at=F("created_at") - timedelta(hours=1))
         played(row)
     recoveries_tidy()
