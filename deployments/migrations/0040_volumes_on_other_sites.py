@@ -40,8 +40,10 @@ def remember(apps: Any, schema_editor: Any) -> None:
 
 
 def forget(apps: Any, schema_editor: Any) -> None:
-    volumes = apps.get_model("node", "Volume").objects.using(schema_editor.connection.alias)
-    volumes.exclude(node__site="").delete()
+    # On the way back, the model may still have columns of later migrations that the table has lost.
+    schema_editor.execute(
+        "DELETE FROM node_volume WHERE node_id IN (SELECT id FROM node_node WHERE site <> '')"
+    )
 
 
 class Migration(migrations.Migration):
