@@ -7,7 +7,7 @@ import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -39,12 +39,14 @@ TIMES = (
 )
 NUMBERS = {
     models.BigIntegerField: (2**63 - 1, -(2**63), 2**53 + 1),
+    models.PositiveBigIntegerField: (2**63 - 1, 0, 2**53 + 1),
     models.PositiveIntegerField: (2**31 - 1, 0, 1),
     models.PositiveSmallIntegerField: (2**15 - 1, 0, 1),
     models.IntegerField: (2**31 - 1, -(2**31), 137),
     models.FloatField: (0.1 + 0.2, -1.7e308, 5e-324),
     models.BooleanField: (True, False, False),
     models.DateTimeField: TIMES,
+    models.DurationField: (timedelta(days=36_500, microseconds=1), timedelta(0), timedelta(seconds=-1.5)),
     models.BinaryField: (bytes(range(256)), b"", b"\0"),
     models.GenericIPAddressField: ("10.0.0.5", "2001:db8::1", "::1"),
 }
@@ -55,6 +57,7 @@ GIVEN = {
     "deployments.QueueGroup.weight": (0.5, 1.0, 1e300),
     "deployments.QueueGroup.team": (None, None, None),
     "deployments.Secret.team": (None, None, None),
+    "deployments.Wait.array": (None, None, None),
     "node.Allowance.team": (None, None, None),
     "node.PortReservation.port": (1, 80, 65_535),
 }
