@@ -271,7 +271,7 @@ class Engine:
             client = kind(
                 base_url=address,
                 version=version,
-                timeout=math.ceil(NUMBERS.docker_probe_timeout_s),  # short, to notice an engine that hangs
+                timeout=math.ceil(NUMBERS.docker_timeout_s),
                 tls=options.get("tls") or False,
                 max_pool_size=NUMBERS.docker_connections_max,
             )
@@ -285,13 +285,15 @@ class Engine:
         return client
 
     def _open(self, address: str) -> APIClient:
-        client = self._client_for(address, APIClient, "auto")
-        version = client.version()
+        with self._client_for(address, APIClient, API_TESTED) as first:
+            # The ping shows soon that an engine hangs. A busy one, above all Podman, needs seconds for its version.
+            first.get(f"{first.base_url}/_ping", timeout=NUMBERS.docker_probe_timeout_s)
+            version = first.version(api_version=False)
+        if "ApiVersion" not in version:
+            raise DockerException("it names no version of Docker's API")
         self.traits = Traits.of(version, {})
-        spoken = api_version_for(client.api_version, str(version.get("MinAPIVersion") or API_TESTED))
-        if self.traits.podman or spoken != client.api_version:
-            client.close()
-            client = self._client_for(address, PodmanClient if self.traits.podman else APIClient, spoken)
+        spoken = api_version_for(version["ApiVersion"], str(version.get("MinAPIVersion") or API_TESTED))
+        client = self._client_for(address, PodmanClient if self.traits.podman else APIClient, spoken)
         self.platform = (str(version.get("Os") or ""), str(version.get("Arch") or ""))
         with suppress(requests.RequestException, DockerException):  # a refused start shows the same later
             facts = client.info()
@@ -301,7 +303,6 @@ class Engine:
             self.is_apart = rootless or facts.get("KernelVersion") != platform.release()
             usual = str(facts.get("DefaultRuntime") or "")
             self.runtimes = tuple(dict.fromkeys([usual, *(facts.get("Runtimes") or ())]))
-        client.timeout = math.ceil(NUMBERS.docker_timeout_s)
         self.address = address
         return client
 
