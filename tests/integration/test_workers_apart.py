@@ -344,7 +344,8 @@ def test_a_machine_whose_worker_was_killed_removes_what_was_placed_anew_before_i
     wait_for(lambda: node_of(bed, machine.name)["state"] == "ready", what="its return")
     assert where(bed, key) == [free.name]
     page = window.open(f"/deployments/{key}/")
-    expect(page.locator("#allocations")).to_contain_text("attempt 2")
+    expect(page.locator("#allocations")).to_contain_text(free.name)
+    assert [instance["attempt"] for instance in bed.sites[0].json("show", key)["allocations"]] == [2]
 
 
 def test_a_further_machine_gets_secrets_from_its_site_and_through_it_from_another(
