@@ -68,7 +68,7 @@ def test_each_runs_what_the_other_places(
     assert here.cli("exec", key, "--", "echo", "a command").stdout == "a command\n"
     if orchestrator == 0 and release == V0_1:
         refused = here.cli("cp", f"{key}:/etc/hostname", "-", check=False)
-        assert "which cannot show files: 0.2.0 can" in refused.stderr
+        assert "runs release 0.1.0, and this work on files needs 0.2.0" in refused.stderr
     shut(here, key)
     wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
     # This release meters in both directions, though those before 0.3 sign no statements.
