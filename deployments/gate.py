@@ -20,7 +20,13 @@ from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.bids.services.rounds import sites_to_ask
 from deployments.placement.consent.rules import AllowedSites, Machines, Offered, consent_refusal
-from deployments.placement.consent.selectors import accepted_by, allowed_sites_for, demand_allowed, offers_won
+from deployments.placement.consent.selectors import (
+    accepted_by,
+    allowed_sites_for,
+    cannot_leave,
+    demand_allowed,
+    offers_won,
+)
 from deployments.placement.plan.services import Plan, plan, previews, winners_of, within
 from deployments.placement.price.services import AGREE, NOT_PLACED, limit_of, question_about, total_of
 from deployments.placement.quota.services import enforce
@@ -92,6 +98,12 @@ class Work:
     def allowed_sites(self) -> AllowedSites:
         """Return where it may be placed now."""
         return allowed_sites_for(self.owner, self.machines, self.team_id, self.ensemble)
+
+    def stays_here(self) -> bool:
+        """Say whether it has nothing on another site, and can get nothing there."""
+        if self.deployment and self.deployment.allocations.exclude(node__site="").exists():
+            return False
+        return cannot_leave(self.owner, self.machines, self.team_id, self.ensemble)
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,18 +212,22 @@ def admit(
     predecessors: Collection[str] = (),
     offers: Sequence[Offered] = (),
     charged: bool = True,
+    counted: bool = False,
     instead: str = "",
 ) -> None:
     """Raise Refusal unless the owner's rights, consent, budget and quota allow the work. Call this in its transaction.
 
     `offers` are those of other sites that it takes, and `instead` says what else would work. Work that is not
-    `charged` costs no more than it does already, and so goes on when the budget is used up.
+    `charged` costs no more than it does already, and so goes on when the budget is used up. Work that is
+    `counted` has its part of the quota already, and so goes on when that has shrunk.
     """
     demand_datasets(work.owner, work.ensemble)
     if offers:
         demand_allowed(work.allowed_sites(), offers, instead=instead)
     if charged:
-        demand_budget(work.owner, work.team_id, work.machines, now)
+        demand_budget(work.owner, work.team_id, now, is_free=lambda: not offers and work.stays_here())
+    if counted:
+        return
     enforce(
         work.owner,
         demand_of(with_copies(work.ensemble)),

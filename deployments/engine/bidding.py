@@ -74,6 +74,11 @@ def change_in(facts: Facts) -> Change:
     return Change(frozenset(going), back=facts.update is not None and facts.update.back)
 
 
+def only_goes_on(facts: Facts) -> bool:
+    """Say whether a commit finds machines for what has been admitted, as after a loss or the notice of their owners."""
+    return not facts.launching and (facts.update is None or bool(facts.move and facts.move.by_notice))
+
+
 def begins_at(facts: Facts, sites: Set[str]) -> bool:
     """Say whether somebody has asked for work that would be new to one of these sites.
 
@@ -167,6 +172,7 @@ class Bidder:
                     predecessors=replaced_by(deployment),
                     offers=[offer_of(bid) for bid in offered],
                     charged=bool(remote) and begins_at(facts, {bid.node.site for bid in remote.values()}),
+                    counted=only_goes_on(facts),
                 )
                 if facts.waking:
                     # Those on other sites follow by the usual rule, in the order of their dependencies.

@@ -26,6 +26,7 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.secrets import names_in
 from deployments.storage.dataset.selectors import staying_here
 from node.capability.rules.money import money_or_none
+from node.models import Node
 from node.peers.selectors.names import SiteNames
 
 OFFERS_READ = 200
@@ -50,6 +51,13 @@ def allowed_sites_for(
         if ensemble is not None and _uses_secrets(owner, ensemble, rule.team):
             return AllowedSites(person, f"{STAYS}, as the team {rule.team} has chosen, whose secret it uses")
     return AllowedSites(person, accepted=None if machines is Machines.ANY else frozenset(accepted_by(owner)))
+
+
+def cannot_leave(owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble) -> bool:
+    """Say whether a choice of people or the ensemble itself keeps all of it on this site. A standby ignores `peer`."""
+    own = set(Node.objects.values_list("peer_id", flat=True))
+    tied = (node.restores or (node.peer in own and not node.redundancy) for node in ensemble.nodes.values())
+    return all(tied) or bool(allowed_sites_for(owner, machines, team_id, ensemble).own_only)
 
 
 def _uses_secrets(owner: Identity, ensemble: Ensemble, team: Team) -> bool:

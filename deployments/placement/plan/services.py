@@ -40,7 +40,7 @@ from deployments.placement.bids.services.rounds import (
     sites_to_ask,
 )
 from deployments.placement.consent.rules import AllowedSites, Machines, Stranger, own_only_line
-from deployments.placement.consent.selectors import allowed_sites_for, strangers_in
+from deployments.placement.consent.selectors import allowed_sites_for, cannot_leave, strangers_in
 from deployments.placement.graph.rules import LinkMeasure
 from deployments.placement.matching import Offer, Why, explain
 from deployments.placement.plan.answers import PlannedNeed, PlannedPlace, PlanTotals
@@ -276,9 +276,10 @@ class Plan:
 def _unpayable(
     owner: Identity, team: Team | None, ensemble: Ensemble, machines: Machines
 ) -> tuple[Reason, ...]:
+    team_id, now = team.pk if team else None, timezone.now()
     try:
-        demand_contracts(ensemble.contracts, timezone.now())
-        demand_budget(owner, team.pk if team else None, machines, timezone.now())
+        demand_contracts(ensemble.contracts, now)
+        demand_budget(owner, team_id, now, is_free=lambda: cannot_leave(owner, machines, team_id, ensemble))
     except Refusal as refusal:
         return refusal.reasons
     return ()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -19,7 +20,6 @@ from deployments.billing.cost.rules.spans import month_name, month_of, second
 from deployments.billing.cost.selectors import so_far, spent
 from deployments.billing.cost.services.contracts import LIVE
 from deployments.models import Budget, Charge
-from deployments.placement.consent.rules import Machines
 from node.capability.rules.money import Money
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
@@ -93,13 +93,13 @@ def budget_set(holder: Identity | Team, limit: Money | None) -> None:
     changed(LIVE)
 
 
-def demand_budget(owner: Identity, team_id: int | None, machines: str, now: datetime) -> None:
+def demand_budget(
+    owner: Identity, team_id: int | None, now: datetime, *, is_free: Callable[[], bool]
+) -> None:
     """Raise Refusal if the budget of a person, or of the team for which they deploy, is used up.
 
-    Work that may use only this site's `machines` costs nothing.
+    Only then is `is_free` asked whether the work stays on this site, where it costs nothing.
     """
-    if machines == Machines.OWN:
-        return
     budgets = Budget.objects.filter(Q(identity=owner) | Q(team=team_id) if team_id else Q(identity=owner))
     hint = f"use only this site's machines (--own-machines), or ask an operator for more: {DMS} budget set"
     reasons = tuple(
@@ -107,7 +107,7 @@ def demand_budget(owner: Identity, team_id: int | None, machines: str, now: date
         for one in uses(budgets, now)
         if one.percent >= 100
     )
-    if reasons:
+    if reasons and not is_free():
         raise Refusal(USED_UP, reasons[0].message, status=409, hint=hint, reasons=reasons)
 
 

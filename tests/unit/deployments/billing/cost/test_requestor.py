@@ -16,7 +16,7 @@ from deployments.billing.cost.services.exchange import papers_tell, sites_to_tel
 from deployments.billing.cost.services.volumes import volumes_meter
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.change.services import change_apply, change_of
-from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment
+from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment, OwnMachinesRule
 from deployments.placement.consent.rules import Machines
 from deployments.placement.plan.services import plan
 from deployments.placement.price.services import total_of
@@ -290,6 +290,28 @@ def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine,
         change(1)
     assert again(deployment).status == states.RUNNING
     assert change(0.25)
+
+
+@pytest.mark.parametrize("held_by", ["rule", "peer", "restore"])
+def test_a_used_up_budget_lets_work_start_that_cannot_leave_the_site(machine, here, there, held_by):
+    take_work(here)
+    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    if held_by == "rule":
+        OwnMachinesRule.objects.create(identity=here.root)
+    members = {"rule": {}, "peer": {"peer": here.node.peer_id}, "restore": {"failure_recovery": "restore"}}
+    nodes = {"n": {"allocations": ["one"], **members[held_by]}}
+    tree = world.ensemble({"one": world.allocation("service")}, nodes=nodes)
+    assert plan(owner=here.root, node=here.node, ensemble=tree).placeable
+    row = world.submit(here.node, here.root, tree)
+    updating.played(row)
+    assert row.status == states.RUNNING
+
+
+def test_a_used_up_budget_refuses_standbys_of_work_that_begins_on_this_site(machine, here, there):
+    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    nodes = {"n": {"allocations": ["one"], "peer": here.node.peer_id, "redundancy": 1}}
+    with pytest.raises(Refusal, match="the budget is used up"):
+        world.submit(here.node, here.root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
 
 
 def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
