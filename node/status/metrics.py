@@ -1,7 +1,7 @@
 """Prometheus metrics of the site: the counters of all processes, and gauges read from the rows.
 
 The site's processes share their counters through files (`node.status.counters`). Labels come from what the code
-declares (behaviors, tasks, statuses), never from what people write, so their number is bounded.
+declares (behaviors, tasks, statuses) and from the site's machines, so their number is bounded.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -32,24 +33,23 @@ def pool_of(
     identity: Identity, request: PoolRequest, lenders: Sequence[PoolSite] = (), own_only: str = ""
 ) -> PoolResponse:
     """Return this site's machines and those of the `lenders`, as far as the request wants them."""
-    now = timezone.now()
-    nodes = list(
-        nodes_visible_to(identity)
-        .select_related("onboarding")
-        .prefetch_related("reservations")
-        .order_by("name")
-    )
-    host = (
-        leader_node() if own_term() else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
-    )
-    own = [_own(node, now, is_host=node == host) for node in nodes]
-    sites = [PoolSite(name=own_site_name(), machines=own), *lenders]
+    sites = [PoolSite(name=own_site_name(), machines=own_machines(nodes_visible_to(identity))), *lenders]
     totals = _totals(sites)
     if request.filters:
         for site in sites:
             site.machines = list(filter(request.wants, site.machines))
         sites = [site for site in sites if site.machines]
     return PoolResponse(sites=sites, totals=totals, own_only=own_only)
+
+
+def own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
+    """Return the state and the room of these nodes of this site, with a fixed number of queries."""
+    now = timezone.now()
+    nodes = list(rows.select_related("onboarding").prefetch_related("reservations").order_by("name"))
+    host = (
+        leader_node() if own_term() else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+    )
+    return [_own(node, now, is_host=node == host) for node in nodes]
 
 
 def _own(node: Node, now: datetime, *, is_host: bool) -> PoolMachine:

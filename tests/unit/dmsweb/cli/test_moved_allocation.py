@@ -154,7 +154,7 @@ def test_lists_have_replaced_instances_only_on_request(moved: Moved) -> None:
         assert len(moved.call("/dms/node/deployment/info", ID="shop", **asked)["Allocations"]) == count
     assert moved.call("/dms/node/allocation/stats", EnsembleID="shop")["Total"] == 1
     counted = [one for metric in of_deployments(moved.old.node) for one in metric.samples]
-    assert "dms_allocations" not in {one.name for one in counted}
+    assert sum(sample.value for sample in counted if sample.name == "dms_allocations") == 1
     (row,) = moved.people.client("bob").get("/deployments/").context["listing"].rows
     assert (row.allocations, row.places) == (1, (moved.new.node.name,))
     admin = moved.people.client("alice")
