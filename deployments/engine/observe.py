@@ -40,6 +40,7 @@ from deployments.rules.versions import Wanted
 from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
 from deployments.storage.recovery.progress import recoveries_of
+from deployments.storage.recovery.selectors import is_gone
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
 from node.hosts.selectors import leader_node
 from node.models import Node
@@ -220,6 +221,7 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         lost_at=lost_at,
         offline=left_at is not None
         and key != leader_node().pk,  # a leader that starts stops its instances itself
+        given_up=left_at is not None and is_gone(Node.objects.get(pk=key), now),
         draining=draining_at is not None,
         reclaimed=(vacate_by is not None and vacate_by <= now)
         or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),

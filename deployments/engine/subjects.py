@@ -33,6 +33,7 @@ class Machine:
     site: str = ""  # the DID of its site; empty for this one
     lost_at: datetime | None = None
     offline: bool = False  # its worker has stopped on request
+    given_up: bool = False  # it is offline, and not expected back
     reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
     draining: bool = False
 

@@ -41,7 +41,7 @@ def ends_known(rows: QuerySet[Allocation]) -> None:
 
 
 def confirm_ends_on(node: Node) -> None:
-    """Confirm the ends on a node that is back: its worker removes what should not run before its first report."""
+    """Confirm the ends on a node that is given up, or back: its worker first removes what should not run."""
     with transaction.atomic():
         ends_known(Allocation.objects.filter(node=node))
 

@@ -100,7 +100,7 @@ class WorkerEndRequest(OnNode):
     force: bool = Field(
         False,
         alias="Force",
-        description="Remove it even if it has work; the deployments there end as failed.",
+        description="Remove it even if it has work. What may move starts elsewhere; the other deployments fail.",
     )
 
 

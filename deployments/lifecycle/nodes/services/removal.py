@@ -1,4 +1,4 @@
-"""The removal of a worker node that will not come back: its work ends, and its row stays for the history.
+"""The removal of a worker node that will not come back: its work moves or fails, and its row stays for the history.
 
 If it comes back after all, its worker finds that its allocations have ended, and removes what still runs.
 """
@@ -10,14 +10,16 @@ from django.db import transaction
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off, with_all
 from deployments.lifecycle.allocation.services.reports import allocation_ended
-from deployments.models import Allocation
+from deployments.lifecycle.nodes.services.loss import not_redeployed
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE, fail_ask
 from deployments.services.timeline import record
+from deployments.services.unconfirmed_ends import confirm_ends_on
 from node.actors.registry import Call
 from node.hosts.selectors import leader_node
 from node.hosts.services import host_remove
@@ -41,24 +43,46 @@ def node_give_up(call: Call, *, force: bool) -> int:
             "work_is_running",
             f"{len(left)} allocations were on {node.name}: " + ", ".join(str(row) for row in left[:20]),
             status=409,
-            hint="wait until it is back, or use Force (--force), which ends their deployments as failed",
+            hint="wait until it is back; or switch it off, and use Force (--force): "
+            "what may move then starts elsewhere, and the other deployments fail",
             reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in left),
         )
-    why = f"its node {node.name} was given up"
+    staying = not_redeployed(node)
     for row in left:
-        with transaction.atomic():
-            fail_ask(row.deployment, why)
-            record(row.deployment, EventKind.SHUTDOWN, f"shutdown because {why}", actor=call.invoker.did)
-            wake(ADVANCE, row.deployment_id, queue="orchestrator")
-            row.desired = states.Desired.RETIRE
-            Allocation.objects.filter(pk=row.pk).update(desired=row.desired)
-            allocation_ended(row, Ending(Cause.GONE, why))
+        _allocation_end(row, call, fails=row.pk in staying)
+    confirm_ends_on(node)
     with transaction.atomic():
         host_remove(node)
         leave(node, call.now)
         Onboarding.objects.filter(node=node).delete()
         node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
+    # Only now may backups take the place of its volumes.
+    for key in {row.deployment_id for row in left}:
+        wake(ADVANCE, key, queue="orchestrator")
     return len(left)
+
+
+def _allocation_end(row: Allocation, call: Call, *, fails: bool) -> None:
+    """End an allocation with its deployment, or else as after the loss of its node, so that it gets another one."""
+    why, rows = f"its node {call.node.name} was given up", Allocation.objects.filter(pk=row.pk)
+    with transaction.atomic():
+        if fails:
+            fail_ask(row.deployment, why)
+            record(row.deployment, EventKind.SHUTDOWN, f"shutdown because {why}", actor=call.invoker.did)
+            row.desired = states.Desired.RETIRE
+            rows.update(desired=row.desired)
+            allocation_ended(row, Ending(Cause.GONE, why))
+        else:
+            # This takes the deployment's lock, and lets the sweep make up for a wake-up that gets lost.
+            Deployment.objects.filter(pk=row.deployment_id).update(unreconciled=True)
+            allocations_write_off(rows, Cause.NODE_LOST, why, call.now)
+            record(
+                row.deployment,
+                EventKind.RECOVERY,
+                f"{row}: {why}",
+                actor=call.invoker.did,
+                cause=Cause.NODE_LOST,
+            )
 
 
 def _refuse(node: Node, call: Call) -> None:

@@ -1,4 +1,4 @@
-"""Giving a machine up that does not come back: its work is ended as failed, it offers nothing, and can still return."""
+"""Giving a machine up that does not come back: its work moves or fails, it offers nothing, and can still return."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from deployments.rules import states
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Reservation
+from node.status.metrics import exposition
+from node.workers.services import leave
 from tests.unit.deployments import world
+from tests.unit.deployments.updating import played
 
 pytestmark = pytest.mark.django_db
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
@@ -109,3 +112,29 @@ def test_its_work_is_named_and_ended_only_when_that_is_said(two: tuple[Node, Nod
     assert not Onboarding.objects.filter(node=further).exists()
     further.refresh_from_db()
     assert further.left_at is not None
+
+
+def test_the_service_of_a_standby_on_that_machine_goes_on(two: tuple[Node, Node], root: Identity) -> None:
+    host, further = two
+    nodes = {"here": {"allocations": ["one"], "peer": host.peer_id, "redundancy": 1}}
+    deployment = world.submit(host, root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
+    played(deployment)
+    assert deployment.instances.get(spare=True).node == further
+    leave(further, timezone.now())
+    end(host, root, Node=further.name, Force=True)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert not Reservation.objects.filter(node=further).exists()
+
+
+def test_the_metrics_show_a_worker_node_with_its_work_and_its_loss(two: tuple[Node, Node]) -> None:
+    host, further = two
+    cores = running_on(further, host).allocations.get().resources.cpu_centicores / 100
+    vanish(further)
+    values = dict(line.rsplit(" ", 1) for line in exposition().splitlines())
+    offered, free = (
+        float(values[f'dms_machine_cores{{node="{further.name}",state="{state}"}}'])
+        for state in ("onboarded", "free")
+    )
+    assert offered - free == pytest.approx(cores)
+    assert values['dms_allocations{status="running"}'] == "1.0"
+    assert values[f'dms_machine_state{{node="{further.name}",state="node lost"}}'] == "1.0"

@@ -22,6 +22,7 @@ from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Allocation, Bid, Deployment, Transfer, Update
 from deployments.placement.bids.services.rounds import OWN_MACHINES
 from deployments.placement.plan.services import plan
+from deployments.placement.quota.services import quota_set
 from deployments.remote.rules.leases import LATE
 from deployments.rules import states
 from deployments.rules.states import TRANSFER_OPEN, TransferState
@@ -43,6 +44,7 @@ from node.volume.people import folder_name
 from node.volume.services import volume_mounted, volume_rename, volumes_found, volumes_set_aside
 from node.workers.services import leave
 from tests.unit.deployments import played_site, world
+from tests.unit.deployments.lifecycle.nodes.test_giving_up import end
 from tests.unit.deployments.played_site import Provider
 from tests.unit.deployments.storage.volume.test_volume_places import lose
 from tests.unit.deployments.updating import changed, played
@@ -444,6 +446,47 @@ def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
     Onboarding.objects.filter(node=lab.first).delete()
     recovered(row)
     assert runs_on(row) == [lab.second]
+
+
+def give_up(lab: Lab) -> None:
+    end(lab.host, identity_for_user(user_create("root", admin=True)), Node=lab.first.name, Force=True)
+
+
+def test_a_service_comes_back_when_its_machine_is_given_up(lab: Lab) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    leave(lab.first, timezone.now())
+    give_up(lab)
+    step(row)
+    assert runs_on(row) == []
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
+
+
+@pytest.mark.parametrize("confirmed", [True, False])
+def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(lab: Lab, confirmed) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    if not confirmed:
+        lose(lab.first)
+    stop_ask(row, "enough", actor=lab.owner.did)
+    step(row)
+    assert row.outcome == ("stopped" if confirmed else "unconfirmed")
+    lose(lab.first)
+    give_up(lab)
+    lab.start(row)
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
+
+
+def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    quota_set(lab.owner, {"cpu_centicores": 1})
+    lose(lab.first)
+    step(row)
+    recovered(row)
+    assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
 
 
 def test_a_machine_that_only_declines_keeps_the_service_with_its_volumes(lab: Lab) -> None:
