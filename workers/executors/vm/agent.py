@@ -58,6 +58,12 @@ class Agent:
             raise ExecutorError(Cause.START_FAILED, detail) from None
         raise ExecutorError(Cause.START_FAILED, f"the guest agent refuses: {detail}")
 
+    def kill(self, pid: int) -> None:
+        """Kill a command if it still runs. After its end or a reboot, another process may have its number."""
+        state = self.ask("guest-exec-status", pid=pid)
+        if isinstance(state, dict) and state.get("exited") is False:
+            self.ask("guest-exec", path="kill", arg=["-9", str(pid)])
+
 
 def not_understood() -> ExecutorError:
     """Return the error for an answer in another form."""
@@ -137,5 +143,6 @@ class AgentCommand:
     def close(self) -> None:
         """Kill the command if it still runs."""
         if self._code is None and not self._closed:
-            self.signal("KILL")
+            with suppress(ExecutorError):
+                self._agent.kill(self._pid)
         self._closed = True

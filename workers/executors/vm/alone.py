@@ -78,7 +78,8 @@ class SandboxedVmExecutor(ProcessExecutor):
 
     def end_terminal(self, execution_id: str, handle: str) -> None:
         """Kill a command in the guest."""
-        self._agent(execution_id).ask("guest-exec", path="kill", arg=["-9", handle])
+        if handle:
+            self._agent(execution_id).kill(int(handle))
 
     def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError: the files are on the guest's own disk."""

@@ -97,7 +97,7 @@ class VmExecutor(DockerExecutor):
     def end_terminal(self, execution_id: str, handle: str) -> None:
         """Kill a command. The console ends with its connection and has no handle."""
         if handle:
-            self._agent(execution_id).ask("guest-exec", path="kill", arg=["-9", handle])
+            self._agent(execution_id).kill(int(handle))
 
     def _agent(self, execution_id: str) -> Agent:
         container = self._container(execution_id)

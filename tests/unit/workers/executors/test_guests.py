@@ -78,6 +78,28 @@ def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: obj
         command.read()
 
 
+@pytest.mark.parametrize(
+    ("state", "programs"),
+    [
+        ({"return": {"exited": False}}, ["sleep", "kill"]),
+        ({"return": {"exited": True}}, ["sleep"]),
+        ({"error": {"desc": "Invalid parameter 'pid'"}}, ["sleep"]),  # after a reboot
+    ],
+)
+def test_a_command_is_killed_only_while_its_number_is_its_own(tmp_path: Path, state, programs) -> None:
+    started = []
+
+    def guest(words):
+        request = json.loads(words[-1])
+        if request["execute"] == "guest-exec-status":
+            return json.dumps(state).encode()
+        started.append(request["arguments"]["path"])
+        return b'{"return": {"pid": 7}}'
+
+    AgentCommand(Agent(guest, "vm", tmp_path), Command(argv=("sleep", "9"))).close()
+    assert started == programs
+
+
 def test_kvm_is_used_only_where_nobody_may_open_it_and_it_runs(tmp_path: Path) -> None:
     device = tmp_path / "kvm"
     assert group_of_kvm(device) is None
