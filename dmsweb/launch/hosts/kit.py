@@ -61,12 +61,12 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
-    _set_aside(site_file)  # the home may be that of another site's host
+    _keep_copy(site_file)  # the home may be that of another site's host
     own_key = keystore.read_or_make(own_file, passphrase, cost)
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
     keystore.write(site_file, keystore.seal(custody.KEY_NAME, site_key, passphrase, cost))
     for name in kit["files"].keys() & FILES:
-        _set_aside(home.path(name), kit["files"][name])
+        _keep_copy(home.path(name), kit["files"][name])
         keystore.replace(home.path(name), kit["files"][name])
     address = own_address(site.database_url)
     shown = f"[{address}]" if ":" in address else address
@@ -80,10 +80,10 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     )
 
 
-def _set_aside(path: Path, new_text: str = "") -> None:
-    """Keep a secret that is about to be replaced. The former site of this home may have rows that need it."""
+def _keep_copy(path: Path, new_text: str = "") -> None:
+    """Copy a secret that is about to be replaced. The former site of this home may have rows that need it."""
     if path.exists() and path.read_text() != new_text:
-        path.rename(path.with_name(f"{path.name}.before-{time.time_ns()}"))
+        keystore.replace(path.with_name(f"{path.name}.before-{time.time_ns()}"), path.read_text())
 
 
 def own_address(database_url: str) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.home import Home
 from dmsweb.launch.control import has_site
@@ -33,6 +35,17 @@ def test_the_key_of_the_site_whose_host_a_home_was_is_kept(tmp_path):
         kit_unpack(home, kit, Shared("postgresql://127.0.0.1/dms", ""))
         keys.append(home.path("key", "dms.json").read_text())
     assert [path.read_text() for path in home.path("key").glob("dms.json.before-*")] == keys[:1]
+
+
+def test_a_kit_that_cannot_be_unpacked_leaves_the_former_key_in_its_place(tmp_path):
+    (home := Home(tmp_path)).create()
+    key, site = PrivateKey.generate().marshal().hex(), Shared("postgresql://127.0.0.1/dms", "")
+    kit = Kit(key=key, files={}, settings={}, bind="", port=8765, broker_port=6379)
+    kit_unpack(home, kit, site)
+    before = home.path("key", "dms.json").read_text()
+    with pytest.raises(ValueError, match="hexadecimal"):
+        kit_unpack(home, kit | {"key": "no key"}, site)
+    assert home.path("key", "dms.json").read_text() == before
 
 
 def test_a_site_on_postgresql_that_no_supervisor_has_started_is_known(tmp_path):
