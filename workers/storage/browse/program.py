@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -35,6 +34,7 @@ from workers.storage.browse.tree import (
     FolderEntry,
     Order,
     Tree,
+    bottom_up,
     facts,
     shown,
 )
@@ -83,10 +83,9 @@ def delete(tree: Tree, path: str) -> Facts:
     place = tree.existing(path, follow=False)
     if place.name == ".":
         raise Fault("not_deleted", f"{path} cannot be deleted")
-    if place.kind == "folder":
-        shutil.rmtree(place.name, dir_fd=place.folder)
-    else:
-        os.unlink(place.name, dir_fd=place.folder)
+    for entry in bottom_up(place):
+        remove = os.rmdir if entry.kind == "folder" else os.unlink
+        remove(entry.name, dir_fd=entry.folder)
     return facts(place) if place.kind != "link" else {"name": place.name, "type": "link"}
 
 

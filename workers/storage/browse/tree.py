@@ -177,6 +177,42 @@ class Tree:
         return place
 
 
+def bottom_up(top: FolderEntry) -> Iterator[FolderEntry]:
+    """Yield an entry and all below it, each folder after its content. Links are not followed.
+
+    A workload can nest folders deeper than Python recurses, or than a process has handles. So only one folder is open,
+    and `..` leads back.
+    """
+    handle, names = os.dup(top.folder), [top.name]
+    above: list[tuple[str, os.stat_result, list[str]]] = []
+    try:
+        while names or above:
+            if not names:
+                name, expected, names = above.pop()
+                status, handle = os.fstat(handle), _step(handle, "..", PIN)
+                if not os.path.samestat(os.fstat(handle), expected):
+                    raise Fault("changed", f"{shown(name)} is being moved")
+                yield FolderEntry(handle, name, status)
+                continue
+            name = names.pop()
+            entry = FolderEntry(handle, name, os.lstat(name, dir_fd=handle))
+            if entry.kind == "folder":
+                above.append((name, os.fstat(handle), names))
+                handle = _step(handle, name)
+                names = os.listdir(handle)  # noqa: PTH208 - a Path has no open folder
+            else:
+                yield entry
+    finally:
+        os.close(handle)
+
+
+def _step(handle: int, name: str, flags: int = 0) -> int:
+    """Open a folder in place of the one that has it."""
+    opened = os.open(name, FOLDER | flags, dir_fd=handle)
+    os.close(handle)
+    return opened
+
+
 def shown(name: str) -> str:
     """Return a name for messages. A workload chose it, so it must not add lines or steer a terminal."""
     return name if name.isprintable() and len(name) <= SHOWN_MAX else repr(name[:SHOWN_MAX])

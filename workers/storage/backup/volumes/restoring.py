@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import stat
 import subprocess
 import tarfile
 import uuid
@@ -33,7 +32,7 @@ from workers.storage.backup.restic import Restic, keeps_holes, lines_of
 from workers.storage.backup.volumes import owners
 from workers.storage.backup.volumes.mirror import room_here
 from workers.storage.backup.volumes.running import Running
-from workers.storage.browse.tree import Fault
+from workers.storage.browse.tree import FOLDER, Fault, Tree, bottom_up
 from workers.storage.files.removal import remove_folder
 from workers.storage.transfer.end import plain
 from workers.storage.transfer.ends import Ends
@@ -113,14 +112,14 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
 
 def _holes_dig(folder: Path) -> None:
     """Free the blocks of zeros in the large files of a folder, and leave their times as they are."""
-    files = (Path(above, name) for above, _, names in os.walk(folder) for name in names)
-    for path in files:
-        status = path.lstat()
-        if stat.S_ISREG(status.st_mode) and status.st_size > HOLES_FROM_BYTES:
-            # Without that program, or on a file system without holes, the file stays whole.
-            with suppress(FileNotFoundError):
-                subprocess.run(["fallocate", "--dig-holes", path], capture_output=True, check=False)
-            os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    with Tree(os.open(folder.parent, FOLDER)) as tree:
+        for entry in bottom_up(tree.existing(folder.name)):
+            if entry.kind == "file" and (status := entry.status) and status.st_size > HOLES_FROM_BYTES:
+                command = ["fallocate", "--dig-holes", f"/proc/self/fd/{entry.folder}/{entry.name}"]
+                # Without that program, or on a file system without holes, the file stays whole.
+                with suppress(FileNotFoundError):
+                    subprocess.run(command, pass_fds=[entry.folder], capture_output=True, check=False)
+                os.utime(entry.name, ns=(status.st_atime_ns, status.st_mtime_ns), dir_fd=entry.folder)
 
 
 @contextmanager

@@ -1,0 +1,60 @@
+"""Folders that a workload has nested deeper than Python recurses, and than a path may be long."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from workers.storage.backup.volumes.restoring import HOLES_FROM_BYTES, _holes_dig
+from workers.storage.browse.program import delete
+from workers.storage.browse.tree import FOLDER, Fault, Tree, bottom_up
+from workers.storage.files.removal import remove_folder
+
+
+@pytest.fixture
+def deepest(tmp_path):
+    """The handle of the last of 1,500 folders called `deep`."""
+    handle = os.open(tmp_path, FOLDER)
+    for _ in range(1_500):
+        os.mkdir("deep", dir_fd=handle)
+        above, handle = handle, os.open("deep", FOLDER, dir_fd=handle)
+        os.close(above)
+    yield handle
+    os.close(handle)
+    remove_folder(tmp_path / "deep")
+
+
+def test_they_are_deleted_without_what_their_links_lead_to(tmp_path, deepest):
+    (tmp_path / "kept" / "inside").mkdir(parents=True)
+    os.symlink(tmp_path / "kept", "link", dir_fd=deepest)
+    with Tree(os.open(tmp_path, FOLDER)) as tree:
+        delete(tree, "deep")
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["inside", "kept"]
+
+
+@pytest.mark.parametrize("has_fallocate", [True, False])
+def test_a_restored_file_in_them_gets_its_holes_back_where_fallocate_exists(
+    tmp_path, deepest, monkeypatch, has_fallocate
+):
+    with os.fdopen(os.open("zeros", os.O_WRONLY | os.O_CREAT, dir_fd=deepest), "wb") as file:
+        file.write(bytes(2 * HOLES_FROM_BYTES))
+    before = os.lstat("zeros", dir_fd=deepest)
+    with monkeypatch.context() as patch:
+        if not has_fallocate:
+            patch.setenv("PATH", str(tmp_path))
+        _holes_dig(tmp_path / "deep")
+    after = os.lstat("zeros", dir_fd=deepest)
+    assert (after.st_size, after.st_mtime_ns) == (before.st_size, before.st_mtime_ns)
+    assert (after.st_blocks < before.st_blocks) == has_fallocate
+
+
+def test_a_folder_that_is_moved_meanwhile_does_not_lead_outside(tmp_path):
+    (inner := tmp_path / "top" / "inner").mkdir(parents=True)
+    (inner / "file").touch()
+    with Tree(os.open(tmp_path, FOLDER)) as tree:
+        entries = bottom_up(tree.existing("top"))
+        assert next(entries).name == "file"
+        inner.rename(tmp_path / "inner")
+        with pytest.raises(Fault, match="inner is being moved"):
+            next(entries)
