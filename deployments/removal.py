@@ -77,7 +77,7 @@ def _mark(keys: list[str], actor: str) -> int:
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
-        parts_retire(rows, timezone.now())
+        parts_retire(rows, timezone.now())  # it finds sleeping jobs by the mark that `sleep_end` takes away
         sleep_end(rows)
         begun = Allocation.objects.filter(BEGUN, deployment__in=rows)
         AllocationTombstone.objects.bulk_create(
