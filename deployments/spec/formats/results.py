@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
+
+from deployments.spec.formats.paths import rooted
 
 # The sentence about a path that the workload never wrote begins like this, in all releases.
 ABSENT: Final = "there is no "
@@ -34,15 +35,15 @@ class Left:
 
     def held_as(self, path: str) -> str:
         """Return the name that the executor has for a path at or below a held one; empty for any other path."""
-        wanted = posixpath.normpath(f"/{path.lstrip('/')}")
+        wanted = rooted(path)
         for one in self.held:
-            if f"{wanted}/".startswith(posixpath.normpath(f"/{one.lstrip('/')}").rstrip("/") + "/"):
+            if f"{wanted}/".startswith(rooted(one).rstrip("/") + "/"):
                 return wanted if one.startswith("/") else wanted[1:] or "."
         return ""
 
     def lost_below(self, path: str) -> list[str]:
         """Return the sentences about lost content that a copy of the folder at `path` may lack."""
-        folder = posixpath.normpath(f"/{path.lstrip('/')}").rstrip("/") + "/"
+        folder = rooted(path).rstrip("/") + "/"
         others = [
             one
             for one in filter(None, self.places)

@@ -13,6 +13,7 @@ from typing import Final
 from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.rules.confinement import violations
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.formats.paths import rooted
 from node.volume.people import keeper_parts
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
@@ -61,15 +62,10 @@ def check(request: ExecutionRequest) -> None:
         faults.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
     if request.ram_bytes <= 0 or request.cpu_centicores <= 0:
         faults.append("a sandboxed process needs limits for memory and CPU")
-    faults += _mount_faults([_absolute(mount.destination) for mount in request.mounts])
+    faults += _mount_faults([rooted(mount.destination) for mount in request.mounts])
     environment_of(request.workload)
     if faults:
         raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
-
-
-def _absolute(path: str) -> str:
-    """Return a path without `..` and doubled slashes; `normpath` would keep two at its start."""
-    return os.path.normpath(f"/{path.lstrip('/')}")
 
 
 def _mount_faults(destinations: Sequence[str]) -> Iterator[str]:
@@ -154,7 +150,7 @@ def prepare(
         (str(folder.path / "etc"), "/etc", True),
         (str(folder.path / "scripts"), "/run/dms", True),
         (str(folder.path / "work"), "/work", False),
-        *((str(mount.source), _absolute(mount.destination), mount.read_only) for mount in request.mounts),
+        *((str(mount.source), rooted(mount.destination), mount.read_only) for mount in request.mounts),
     ]
     stage = (
         [("", "root"), *((source, str(index)) for index, (source, _, _) in enumerate(wanted))] if ids else []

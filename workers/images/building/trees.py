@@ -19,6 +19,7 @@ from docker.errors import NotFound
 from deployments.spec.formats.archives import BUFFER_BYTES, opened
 from deployments.spec.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
 from deployments.spec.formats.ignore import Patterns
+from deployments.spec.formats.paths import rooted
 from workers.executors.base import Cause
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
@@ -146,7 +147,7 @@ class ImageTree:
 
 def _below(top: str, name: str) -> str:
     """Return the name of an entry without that of the top, with which the engine begins it."""
-    plain = posixpath.normpath(f"/{name.lstrip('/')}")[1:]
+    plain = rooted(name)[1:]
     return plain if top == "/" else plain.partition("/")[2]
 
 

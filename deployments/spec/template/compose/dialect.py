@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -13,6 +12,7 @@ from deployments.spec.ensemble.text.placeholders import HELD
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, grow
 from deployments.spec.ensemble.workload.files import FILES
 from deployments.spec.ensemble.workload.model import EXPOSE
+from deployments.spec.formats.paths import rooted
 from deployments.spec.template.compose.commands import move_secrets
 from deployments.spec.template.compose.survey import MAGIC, Survey, services_in
 from deployments.spec.translate.naming import allocation_name
@@ -65,7 +65,7 @@ class TemplateDialect:
         if isinstance(content := mount.items.get("content"), Scalar):
             notes.count(PROJECT_TEXTS, len(content.text.encode()), "", content.mark)
             # The file never lies on the machine, whatever its source says.
-            source = "." + posixpath.normpath("/" + source.replace("$", "").lstrip("/"))
+            source = "." + rooted(source.replace("$", ""))
             if self.files.get(source, content.text) != content.text:
                 source += f".{content.mark.line}.{content.mark.column}"
             self.files[source] = content.text

@@ -19,6 +19,7 @@ from typing import Final
 
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.names import VARIABLE
+from deployments.spec.formats.paths import rooted
 from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
 
 SCRATCH: Final = "scratch"
@@ -346,7 +347,7 @@ def place_of(path: str, folder: str = "/") -> str:
     """Return the absolute path of a `path` that may be relative to a folder."""
     if len(path) + len(folder) > PATH_MAX or "\0" in path:
         raise BadWord(f"a path has at most {PATH_MAX} characters, and no null byte")
-    return posixpath.normpath("/" + posixpath.join(folder, path).lstrip("/"))
+    return rooted(posixpath.join(folder, path))
 
 
 def flags_of(step: Step) -> tuple[list[str], str]:

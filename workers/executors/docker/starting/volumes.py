@@ -6,13 +6,13 @@ container. Files travel through the engine, which may give them any owner even i
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import cache
 
 from docker.errors import NotFound
 
+from deployments.spec.formats.paths import rooted
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
 from workers.executors.docker.engine import Engine
@@ -29,12 +29,8 @@ def declared(engine: Engine, request: ExecutionRequest, image: Image) -> list[st
     """Return the paths that the image or the ensemble declares as volumes, and at which nothing else is mounted."""
     asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.workload.unnamed_volumes)]
     in_memory = [str(folder).partition(":")[0] for folder in request.workload.tmpfs]
-    taken = {_plain(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))}
-    return _possible(engine, {_plain(str(path)) for path in asked} - taken)
-
-
-def _plain(path: str) -> str:
-    return posixpath.normpath(f"/{path.lstrip('/')}")
+    taken = {rooted(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))}
+    return _possible(engine, {rooted(str(path)) for path in asked} - taken)
 
 
 def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:

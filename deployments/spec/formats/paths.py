@@ -1,0 +1,10 @@
+"""Paths inside a workload or an archive."""
+
+from __future__ import annotations
+
+import posixpath
+
+
+def rooted(path: str) -> str:
+    """Return a path from the root, without `..` and doubled slashes. `normpath` alone would keep two at its start."""
+    return posixpath.normpath(f"/{path.lstrip('/')}")
