@@ -231,6 +231,12 @@ def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
             return [containers(other, key) for other in others for key in (kept[other.name], mover)]
 
         site.lead(host)
+        # The machine that was killed last is ready some seconds before its service has restarted.
+        wait_for(
+            lambda: all(containers(other, kept[other.name]) for other in others),
+            timeout_s=60,
+            what="the services",
+        )
         before, had_database = running(), site.primary() is host
         site.cut(host) if how == "silent" else site.bed.cli("kill", host.name, "--machine")
         lost_at = time.monotonic()
