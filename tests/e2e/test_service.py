@@ -278,9 +278,7 @@ def test_that_site_moves_to_postgresql_when_others_are_to_join(alone):
     install = (str(ROOT / "dms"), "install", "--address", alone.address)
     before, container = _rows(alone), only_container(alone)
     # Some machines have PostgreSQL's programs, but no cluster.
-    alone.run(
-        "sh", "-c", "pg_lsclusters --no-header | while read -r a b _; do pg_dropcluster --stop $a $b; done"
-    )
+    alone.drop_databases()
     said = alone.run("env", "SIGNAL=TERM", "sh", "-c", INTERRUPTED, "sh", *install).stdout
     assert "interrupted; the service runs as before" in said
     assert _rows(alone) == before

@@ -60,15 +60,19 @@ def _server(command: list[str], port: int, host: str = "127.0.0.1", **variables:
             process.kill()
 
 
+def minio_variables(home: str) -> dict[str, str]:
+    """Return the environment of a MinIO that admits `S3_KEYS`, and calls nobody."""
+    user, password = S3_KEYS.values()
+    offline = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
+    return {"HOME": home, "MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, **offline}
+
+
 @contextmanager
 def s3_server(folder: Path, host: str = "127.0.0.1") -> Iterator[str]:
     """Run MinIO, which admits `S3_KEYS`; yield the address of a repository in a bucket that does not exist yet."""
-    port, (user, password) = free_port(), S3_KEYS.values()
+    port = free_port()
     command = [require("minio"), "server", "--quiet", "--address", f"{host}:{port}", str(folder / "data")]
-    offline = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
-    with _server(
-        command, port, host, HOME=str(folder), MINIO_ROOT_USER=user, MINIO_ROOT_PASSWORD=password, **offline
-    ):
+    with _server(command, port, host, **minio_variables(str(folder))):
         ready = f"http://{host}:{port}/minio/health/cluster"
         wait_for(lambda: httpx.get(ready, trust_env=False).is_success, timeout_s=60, what="MinIO's disk")
         yield f"s3:http://{host}:{port}/backups/site"

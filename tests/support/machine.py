@@ -92,6 +92,14 @@ class Machine:
             assert not done.returncode, f"{self.name}: {' '.join(command)}\n{done.stdout}\n{done.stderr}"
         return done
 
+    def drop_databases(self) -> None:
+        """Leave the machine with PostgreSQL's programs, but without a cluster."""
+        self.run(
+            "sh",
+            "-c",
+            "pg_lsclusters --no-header | while read -r a b _; do pg_dropcluster --stop $a $b; done",
+        )
+
 
 @contextmanager
 def machines(names: Sequence[str]) -> Iterator[list[Machine]]:

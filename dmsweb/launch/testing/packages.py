@@ -29,6 +29,7 @@ WANTED = {
     # A test-bed with three hosts runs the files of deploy/hosts with these.
     "patroni": ("patroni", "python3-etcd"),
     "etcd": ("etcd-server",),
+    "envsubst": ("gettext-base",),
     "/bin/busybox": ("busybox-static",),
     "ip": ("iproute2",),
     # The firewall and the routers of private networks are made of these.

@@ -1,0 +1,150 @@
+"""The guide's page on three hosts, typed on machines with systemd. A fourth has the bucket, and is a worker node."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import textwrap
+from dataclasses import dataclass
+
+import pytest
+
+from tests.e2e.test_service import SERVICE, only_container
+from tests.support.backups import S3_KEYS, minio_variables
+from tests.support.machine import NETWORK, Machine, machines
+from tests.support.require import ROOT, require
+from tests.support.services import wait_for
+
+pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("hosts-guide")]
+NAME = "dms.example.org"
+AWAY_MAX_S = 120
+BUCKET = "import minio, sys; minio.Minio(sys.argv[1], *sys.argv[2:], secure=False).make_bucket('dms')"
+
+
+def blocks(machine, s3):
+    """Return the page's blocks of commands, with what its reader fills in on this machine."""
+    text = (ROOT / "docs" / "guide-hosts.md").read_text()
+    filled = {
+        "ADDRESS=10.0.0.1": f"ADDRESS={machine.address}",
+        "10.0.0": NETWORK,
+        "https://s3.example.org": f"http://{s3}",
+        "=ID ": f"={S3_KEYS['AWS_ACCESS_KEY_ID']} ",
+        "=KEY ": f"={S3_KEYS['AWS_SECRET_ACCESS_KEY']} ",
+        # The machines have no way out, and have the packages of this one.
+        "apt-get install": "dpkg --status >/dev/null",
+    }
+    for example, value in filled.items():
+        assert example in text
+        text = text.replace(example, value)
+    return [textwrap.dedent(block) for block in re.findall(r"(?:^    .*\n)+", text, re.MULTILINE)]
+
+
+def typed(machine, lines):
+    return machine.run("bash", "-eo", "pipefail", "-c", f"cd '{ROOT}'\n{lines}").stdout
+
+
+def join(machine, invitation):
+    typed(machine, re.search(r"\./dms install .*", invitation)[0])
+
+
+def bucket_on(machine):
+    address = f"{machine.address}:9000"
+    variables = [f"--setenv={name}={value}" for name, value in minio_variables("/root").items()]
+    machine.run("systemd-run", *variables, require("minio"), "server", "--address", address, "/run/s3")
+    ready = ("curl", "-sf", f"http://{address}/minio/health/cluster")
+    wait_for(lambda: not machine.run(*ready, check=False).returncode, timeout_s=60, every_s=1, what="MinIO")
+    machine.run(sys.executable, "-c", BUCKET, address, *S3_KEYS.values())
+    return address
+
+
+@dataclass
+class Lab:
+    hosts: list[Machine]
+    worker: Machine
+    token: str = ""
+
+    def listed(self):
+        """Return the hosts as curl gets them under the site's name; none while the site is away."""
+        url = f"https://{NAME}:8765/api/v1/dms/node/hosts/list"
+        curl = ("curl", "-skf", "--connect-timeout", "10", "--max-time", "30", "--json", "{}")
+        answer = self.worker.run(*curl, "-H", f"Authorization: Bearer {self.token}", url, check=False)
+        return [] if answer.returncode else json.loads(answer.stdout)["Hosts"]
+
+    def leader(self, but=None):
+        def leading():
+            names = [host["Name"] for host in self.listed() if host["Leads"]]
+            return next((host for host in self.hosts if host.name in names and host is not but), None)
+
+        return wait_for(leading, timeout_s=AWAY_MAX_S, every_s=2, what="a leader")
+
+    def wait_until_whole(self):
+        def is_whole():
+            return [(host["State"], host["Risks"]) for host in self.listed()] == [("ready", [])] * 3
+
+        wait_for(is_whole, timeout_s=180, every_s=2, what="three hosts without a risk")
+
+    def deploy_on_worker(self, host, name):
+        nodes = json.loads(typed(host, "dms get nodes --json"))["items"]
+        (peer,) = (node["peer_id"] for node in nodes if node["name"] == self.worker.name)
+        deploy = ("dms", "deploy", "-f", "-", "--name", name, "--queue", "--wait")
+        host.run(*deploy, stdin=SERVICE.format(peer=peer))
+
+
+def follow_the_guide(lab):
+    first, second, third = lab.hosts
+    s3 = bucket_on(lab.worker)
+    for machine in (*lab.hosts, lab.worker):
+        machine.run(
+            "tee", "-a", "/etc/hosts", stdin="".join(f"{host.address} {NAME}\n" for host in lab.hosts)
+        )
+        machine.drop_databases()  # as `create_main_cluster = false` leaves a machine
+        machine.run("systemctl", "start", "docker")
+    for host in lab.hosts:
+        typed(host, blocks(host, s3)[0])
+    members = ("patronictl", "-c", "/etc/patroni/config.yml", "list")
+    wait_for(lambda: "Sync Standby" in first.run(*members, check=False).stdout, timeout_s=120, every_s=3)
+    on_each, on_first, _ = blocks(first, s3)
+    join(second, typed(first, f"{on_each.splitlines()[0]}\n{on_first}"))
+    join(third, typed(first, "dms machines invite --host"))
+    for host in lab.hosts:
+        typed(first, f"dms machines onboard --node {host.name}")
+
+
+@pytest.fixture(scope="module")
+def lab():
+    for name in ("root", "docker", "postgres", "patroni"):
+        require(name)
+    with machines(["one", "two", "three", "four"]) as (*hosts, worker):
+        lab = Lab(hosts, worker)
+        follow_the_guide(lab)
+        lab.token = typed(hosts[0], "dms people token admin").strip()
+        join(worker, typed(hosts[0], "dms machines invite --worker"))
+        typed(hosts[0], "dms machines onboard --node four --cpu 1 --ram 3GiB --disk 1GiB --no-gpu")
+        lab.deploy_on_worker(hosts[0], "before")
+        lab.wait_until_whole()
+        yield lab
+
+
+def test_the_site_and_its_worker_node_go_on_without_the_first_machine(lab):
+    first, container = lab.hosts[0], only_container(lab.worker)
+    assert lab.leader() is first
+    first.run("ip", "link", "set", "eth0", "down")
+    try:
+        leader = lab.leader(but=first)
+        lab.deploy_on_worker(leader, "after")
+        assert typed(leader, "dms exec before echo there") == "there\n"
+        assert container in typed(lab.worker, "docker ps -q")
+    finally:
+        first.run("ip", "link", "set", "eth0", "up")
+    lab.wait_until_whole()
+
+
+def test_a_leader_hands_over_and_is_a_host_again_after_its_restart(lab):
+    former = lab.leader()
+    typed(former, blocks(former, "")[2])
+    leader = lab.leader(but=former)
+    former.run("systemctl", "restart", "dms")
+    lab.wait_until_whole()
+    assert lab.leader() is leader
+    assert typed(former, "dms exec before echo there") == "there\n"
