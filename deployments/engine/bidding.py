@@ -280,9 +280,7 @@ class Bidder:
         if not facts.launching:
             stranded_tell(deployment, ensemble, nodes, now)
             return Unplaced(nodes, tuple(lines))
-        executors = {spec.executor for spec in ensemble.allocations.values()}
-        only_executors = {one["check"] for one in lines} == {"executor"}
-        outage = only_executors and queue.may_be_back(deployment.orchestrator, executors, now)
+        outage = queue.executors_awaited(ensemble, nodes, lines, now)
         would_wait = facts.queue_wanted or earlier_releases.lends_no_room(facts)
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
         if time_is_up(facts, now) or not (outage or may_wait):

@@ -83,11 +83,26 @@ def ahead_of(
     return replace(here, others=others) if others else here
 
 
-def may_be_back(node: Node, executors: Iterable[str], now: datetime) -> bool:
+def executors_awaited(
+    ensemble: Ensemble, missing: Collection[str], reasons: Collection[Line], now: datetime
+) -> bool:
+    """Return whether each missing ensemble node has a node of this site that lacks only executors that may be back."""
+
+    def has_node(name: str) -> bool:
+        own = [reason for reason in reasons if reason["subject"] == name]
+        unfit = {reason["peer"] for reason in own if reason["check"] != "executor"}
+        nodes = Node.objects.filter(name__in={reason["peer"] for reason in own} - unfit)
+        executors = {ensemble.allocations[member].executor for member in ensemble.nodes[name].allocations}
+        return any(_may_be_back(node, executors, now) for node in nodes)
+
+    return bool(missing) and all(map(has_node, missing))
+
+
+def _may_be_back(node: Node, executors: Iterable[str], now: datetime) -> bool:
     """Return whether the unavailable ones of `executors` may soon be back.
 
     That is so if they were available a moment ago, as when an engine restarts, or if the node has not looked for
-    executors yet, as at the first start of a site.
+    executors yet, as at its first start.
     """
     if not node.executors:
         return True

@@ -340,6 +340,23 @@ def other_machine(cores: int) -> Node:
     return made
 
 
+@pytest.mark.parametrize("just_joined", [True, False])
+def test_work_waits_for_the_engine_of_the_only_machine_that_can_hold_it(node, owner, just_joined) -> None:
+    large = other_machine(16)
+    if just_joined:
+        Node.objects.filter(pk=large.pk).update(executors={})
+    else:
+        lose_engine(large, 3)
+    waits = deploy(node, owner, 14)
+    resources_freed(node)
+    assert (status(waits), status(deploy(node, owner, 99))) == ("queued", states.FAILED)
+    Node.objects.filter(pk=large.pk).update(executors=large.executors)
+    waits.bid_requests.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.queue_ask_again_s))
+    assert queue.ask_again(timezone.now()) == [waits.pk]
+    deployment_advance(waits.pk)
+    assert (status(waits), waits.allocations.get().node) == (states.PROVISIONING, large)
+
+
 def test_what_another_machine_can_hold_waits_for_it(node: Node, owner: Identity) -> None:
     large = other_machine(16)
     held = deploy(node, owner, 14)
