@@ -196,12 +196,20 @@ def bottom_up(top: FolderEntry) -> Iterator[FolderEntry]:
                 continue
             name = names.pop()
             entry = FolderEntry(handle, name, os.lstat(name, dir_fd=handle))
-            if entry.kind == "folder":
+            # An empty folder may lack the right to be entered, and then has no way back.
+            if entry.kind == "folder" and (inside := _names_in(entry)):
                 above.append((name, os.fstat(handle), names))
-                handle = _step(handle, name)
-                names = os.listdir(handle)  # noqa: PTH208 - a Path has no open folder
+                handle, names = _step(handle, name), inside
             else:
                 yield entry
+    finally:
+        os.close(handle)
+
+
+def _names_in(entry: FolderEntry) -> list[str]:
+    handle = os.open(entry.name, FOLDER, dir_fd=entry.folder)
+    try:
+        return os.listdir(handle)  # noqa: PTH208 - a Path has no open folder
     finally:
         os.close(handle)
 

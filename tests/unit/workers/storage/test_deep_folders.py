@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from tests.support.require import require
 from workers.storage.backup.volumes.restoring import HOLES_FROM_BYTES, _holes_dig
 from workers.storage.browse.program import delete
 from workers.storage.browse.tree import FOLDER, Fault, Tree, bottom_up
@@ -47,6 +48,19 @@ def test_a_restored_file_in_them_gets_its_holes_back_where_fallocate_exists(
     after = os.lstat("zeros", dir_fd=deepest)
     assert (after.st_size, after.st_mtime_ns) == (before.st_size, before.st_mtime_ns)
     assert (after.st_blocks < before.st_blocks) == has_fallocate
+
+
+def test_a_user_without_root_deletes_an_empty_folder_that_nobody_may_enter(tmp_path):
+    require("root")
+    tmp_path.chmod(0o777)
+    (tmp_path / "closed").mkdir(0o444)
+    with Tree(os.open(tmp_path, FOLDER)) as tree:
+        os.seteuid(65534)
+        try:
+            delete(tree, "closed")
+        finally:
+            os.seteuid(0)
+    assert not list(tmp_path.iterdir())
 
 
 def test_a_folder_that_is_moved_meanwhile_does_not_lead_outside(tmp_path):
