@@ -19,6 +19,8 @@ from deployments.services.timeline import announce, record
 from node.models import Node
 from node.peers.selectors.names import site_name
 
+CONFIRMED = "everything is stopped: all sites and nodes have confirmed it"
+
 
 def unconfirmed_of(deployment: Deployment) -> QuerySet[Allocation]:
     """Return the allocations that may still run although the deployment has ended."""
@@ -31,23 +33,23 @@ def unreached(deployment: Deployment) -> list[str]:
     return sorted({site_name(site) if site else name for site, name in rows})
 
 
-def ends_known(rows: QuerySet[Allocation]) -> None:
+def ends_known(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
     """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments."""
     open_ones = rows.filter(reason=Cause.UNCONFIRMED)
     keys = set(open_ones.order_by().values_list("deployment_id", flat=True))
     open_ones.update(reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now())
     for key in keys:
-        settle(key)
+        settle(key, event)
 
 
-def confirm_ends_on(node: Node) -> None:
+def confirm_ends_on(node: Node, event: str = CONFIRMED) -> None:
     """Confirm the ends on a node that is given up, or back: its worker first removes what should not run."""
     with transaction.atomic():
-        ends_known(Allocation.objects.filter(node=node))
+        ends_known(Allocation.objects.filter(node=node), event)
 
 
-def settle(deployment_id: str) -> None:
-    """Set the final outcome of a deployment once the ends of all its allocations are confirmed."""
+def settle(deployment_id: str, event: str = CONFIRMED) -> None:
+    """Set the final outcome of a deployment once all its ends are known, and write `event` into its timeline."""
     row = Deployment.objects.get(pk=deployment_id)
     if row.outcome != Outcome.UNCONFIRMED or unconfirmed_of(row).exists():
         return
@@ -55,5 +57,5 @@ def settle(deployment_id: str) -> None:
         row.status, stopped=True, ran=row.running_at is not None, unconfirmed=False
     )
     Deployment.objects.filter(pk=row.pk).update(outcome=row.outcome)
-    record(row, EventKind.SHUTDOWN, "everything is stopped: all sites and nodes have confirmed it")
+    record(row, EventKind.SHUTDOWN, event)
     announce(row)

@@ -101,8 +101,10 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
+        if one.machine.given_up:
+            return f"its node {one.machine.name} was given up"
         if facts.version[one.name].restores and not one.site:
-            if one.machine.given_up or lease_over(one.machine.lost_at, now):
+            if lease_over(one.machine.lost_at, now):
                 return f"its node {one.machine.name} is lost"
             if not one.begun:  # it may have stood by for a restore that was given up
                 return f"it has never run on {one.machine.name}"

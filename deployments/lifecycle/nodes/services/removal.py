@@ -50,7 +50,7 @@ def node_give_up(call: Call, *, force: bool) -> int:
     staying = not_redeployed(node)
     for row in left:
         _allocation_end(row, call, fails=row.pk in staying)
-    confirm_ends_on(node)
+    confirm_ends_on(node, f"it counts as stopped, because {node.name} was given up")
     with transaction.atomic():
         host_remove(node)
         leave(node, call.now)

@@ -479,6 +479,35 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
 
 
+def test_the_timeline_does_not_say_that_a_machine_that_was_given_up_has_confirmed_a_stop(lab: Lab) -> None:
+    lab.volume("data")
+    row = lab.deploy(database("data"))
+    lose(lab.first)
+    stop_ask(row, "enough", actor=lab.owner.did)
+    step(row)
+    give_up(lab)
+    assert row.events.latest("pk").text == f"it counts as stopped, because {lab.first.name} was given up"
+
+
+@pytest.mark.parametrize("word", ["stay_down", "redeploy"])
+@pytest.mark.parametrize("volumes", [(), ("data",)])
+def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_is_there(
+    lab: Lab, word, volumes
+) -> None:
+    for name in volumes:
+        lab.volume(name)
+    row = lab.deploy(database(*volumes, word=word))
+    if runs_on(row) == [lab.second]:
+        lab.first, lab.second = lab.second, lab.first
+    stop_ask(row, "enough", actor=lab.owner.did)
+    step(row)
+    lose(lab.first)
+    give_up(lab)
+    lab.start(row)
+    assert runs_on(row) == ([] if volumes else [lab.second])
+    assert (f"its volumes are on the node {lab.first.name}" in row.reason) == bool(volumes)
+
+
 def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
