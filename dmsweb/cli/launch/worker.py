@@ -39,7 +39,9 @@ from dmsweb.launch.hosts import membership
 )
 @click.option("--detach", "-d", is_flag=True, help="Return when the worker is ready; it keeps running.")
 @click.option(
-    "--force", is_flag=True, help="With `end`: even if the node has work, which then moves or fails."
+    "--force",
+    is_flag=True,
+    help="With `end`: even if the node has work, which then moves or fails. Switch its machine off first.",
 )
 def worker(session: Session, action: str, node: str, link: str, detach: bool, force: bool) -> None:
     """Start the worker and wait until it ends, or with --detach until it is ready; or carry out `leave` or `end`."""
