@@ -1,4 +1,4 @@
-"""Hostile bytes for a minute: envelopes and tokens that are nearly right, read as the door reads them.
+"""Hostile bytes for a minute: envelopes and tokens that are nearly right, read as a site reads them.
 
 Every input is a good message of this run with some of it changed: bits, slices, numbers, names, nesting, encodings. It
 must be read, or refused with a reason; nothing else may be raised, and memory must not grow. `ours` is the slowest in
@@ -17,12 +17,16 @@ from dataclasses import dataclass, field
 
 import psutil
 
-from bench.envelope import _World
 from bench.result import Result
+from capabilities.anchor.rules.context import CapabilityContext
+from capabilities.key.rules.did import did_of
+from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import TokenList, verify
-from node.actors.rules.envelope import Envelope
+from capabilities.token.rules.tokens import TokenList, issue, verify
+from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.handle import Handle
 
+BEHAVIOR = "/dms/node/resources/free"
 SECONDS = 60.0
 GROWTH_MAX_BYTES = 48 << 20
 WORDS = (
@@ -45,13 +49,72 @@ class Outcome:
     crashes: list[tuple[str, bytes]] = field(default_factory=list)
 
 
+class Parties:
+    """A node that accepts what an organisation delegates, and a caller two delegations away from it."""
+
+    def __init__(self) -> None:
+        self.now_ns = time.time_ns()
+        self.until_ns = self.now_ns + 3_600 * 1_000_000_000
+        self.node, self.organisation = PrivateKey.generate(), PrivateKey.generate()
+        self.unit, self.caller, self.actor = (PrivateKey.generate() for _ in range(3))
+        self.did, self.handle = did_of(self.node.public), Handle.of_key(self.node.public)
+        require = issue(
+            self.node,
+            action="delegate",
+            subject=did_of(self.organisation.public),
+            capabilities=["/dms"],
+            expires_ns=self.until_ns + 1,
+        )
+        self.context = CapabilityContext(self.did, require=[require])
+
+    def message(self) -> bytes:
+        """Return a signed message with three tokens made for it alone."""
+        unit, caller, actor = self.unit, self.caller, self.actor
+        first = issue(
+            self.organisation,
+            action="delegate",
+            subject=did_of(unit.public),
+            capabilities=["/dms"],
+            expires_ns=self.until_ns,
+        )
+        second = issue(
+            unit,
+            action="delegate",
+            subject=did_of(caller.public),
+            capabilities=["/dms/node"],
+            expires_ns=self.until_ns,
+            chain=first,
+        )
+        third = issue(
+            caller,
+            action="invoke",
+            subject=did_of(actor.public),
+            audience=self.did,
+            capabilities=[BEHAVIOR],
+            expires_ns=self.until_ns,
+            chain=second,
+        )
+        sender = Handle(actor.public, did_of(caller.public), actor.public.peer_id(), "user-1")
+        envelope = compose(
+            to=self.handle,
+            behavior=BEHAVIOR,
+            sender=sender,
+            payload={"note": "x" * 64},
+            nonce=self.now_ns,
+            now_ns=self.now_ns,
+            reply_to=f"/dms/actor/replyto/{self.now_ns}",
+            capabilities=TokenList((third,)).encode(),
+        )
+        return envelope.sign(actor).to_json()
+
+
 class Fuzzer:
     """Draws inputs from a seed and reads them."""
 
     def __init__(self, seed: int) -> None:
         self._draw = random.Random(seed)
-        self._world = _World()
-        messages = [self._world.message() for _ in range(20)]
+        self._parties = Parties()
+        messages = [self._parties.message() for _ in range(20)]
         blobs = [bytes(Envelope.parse(message).capabilities or b"{}") for message in messages]
         self._readers: tuple[tuple[Callable[[bytes], object], list[bytes]], ...] = (
             (self._message, messages),
@@ -92,19 +155,19 @@ class Fuzzer:
 
     def _message(self, data: bytes) -> None:
         envelope = Envelope.parse(data)
-        envelope.check_expiry(self._world.now_ns)
+        envelope.check_expiry(self._parties.now_ns)
         envelope.verify()
         sender, wanted = envelope.sender, (envelope.behavior,)
-        context, now_ns = self._world.context, self._world.now_ns
+        context, now_ns = self._parties.context, self._parties.now_ns
         blob = envelope.capabilities
         if envelope.broadcast:
             context.admit_broadcast(sender.did, sender.id_did, envelope.topic, wanted, blob, now_ns)
         else:
-            context.admit(sender.did, sender.id_did, self._world.did, wanted, blob, now_ns)
+            context.admit(sender.did, sender.id_did, self._parties.did, wanted, blob, now_ns)
 
     def _tokens(self, data: bytes) -> None:
         for token in TokenList.parse(data).tokens:
-            verify(token, now_ns=self._world.now_ns)
+            verify(token, now_ns=self._parties.now_ns)
         TokenList.salvage(data)
 
     def _spoilt(self, data: bytes) -> bytes:
