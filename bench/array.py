@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bench import list as lists
-from bench.deploy_one import _post
 from bench.nomad import Work, both, chosen, ensemble_for
 from bench.result import Result
 from bench.site import BenchSite
@@ -40,10 +39,10 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
     """Have the work on the site as an array. The context ends when all its tasks are done."""
     source = json.dumps(ensemble_for(work, mark, count=1))
     body = {"Ensemble": source, "Indices": f"1-{work.each}%{AT_ONCE}", "Name": mark}
-    asked = {"ID": _post(site, "/dms/node/deployment/array/new", body)["Array"]["ID"], "Limit": 0}
+    asked = {"ID": site.post("/dms/node/deployment/array/new", body)["Array"]["ID"], "Limit": 0}
     yield
     limit = time.monotonic() + work.patience_s
-    while (array := _post(site, INFO, asked)["Array"])["State"] == "running" and time.monotonic() < limit:
+    while (array := site.post(INFO, asked)["Array"])["State"] == "running" and time.monotonic() < limit:
         time.sleep(0.2)
     if array["Done"] != work.each:
         raise RuntimeError(f"only {array['Done']} of {work.each} tasks are done: {array['Reason']}")

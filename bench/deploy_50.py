@@ -24,7 +24,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from bench.deploy_one import IMAGE, _post, _wait
+from bench.deploy_one import IMAGE
 from bench.result import Result
 from bench.site import BenchSite
 from bench.swarm import Swarm
@@ -43,7 +43,7 @@ COMMAND = ["sh", "-c", "trap exit TERM; sleep 600 & wait"]
 BLOCKS = itertools.count(100)
 
 
-def _ensemble(count: int) -> str:
+def ensemble_of(count: int) -> str:
     allocation = {
         "type": "service",
         "executor": "docker",
@@ -65,16 +65,16 @@ def _running_at(info: dict[str, Any]) -> float:
     return datetime.fromisoformat(moments[0]).timestamp()
 
 
-def _all_running(site: BenchSite, deployments: list[str]) -> float:
+def all_running(site: BenchSite, deployments: list[str]) -> float:
     """Return when the last of these began to run.
 
     Nobody watches the bare starts, so one short list a second watches these. The timelines are read afterwards.
     """
     limit = time.monotonic() + PATIENCE_S
     starting = {"Status": ["Preparing", "Committing", "Provisioning"], "Limit": 1}
-    while _post(site, "/dms/node/deployment/list", starting)["Deployments"] and time.monotonic() < limit:
+    while site.post("/dms/node/deployment/list", starting)["Deployments"] and time.monotonic() < limit:
         time.sleep(1)
-    found = [_post(site, "/dms/node/deployment/info", {"ID": deployment}) for deployment in deployments]
+    found = [site.post("/dms/node/deployment/info", {"ID": deployment}) for deployment in deployments]
     for deployment, info in zip(deployments, found, strict=True):
         if info["Status"] != "Running":
             raise RuntimeError(f"{deployment} is {info['Status']}: {info['Reason']}")
@@ -83,16 +83,16 @@ def _all_running(site: BenchSite, deployments: list[str]) -> float:
 
 def until_all_run(site: BenchSite, count: int, each: int) -> float:
     """Return how long `count` deployments of `each` containers take."""
-    body = {"Ensemble": _ensemble(each), "DeadlineSeconds": PATIENCE_S}
+    body = {"Ensemble": ensemble_of(each), "DeadlineSeconds": PATIENCE_S}
     begun = time.time()
     with ThreadPoolExecutor(THREADS) as pool:
-        answers = list(pool.map(lambda _: _post(site, "/dms/node/deployment/new", body), range(count)))
+        answers = list(pool.map(lambda _: site.post("/dms/node/deployment/new", body), range(count)))
     deployments = [answer["EnsembleID"] for answer in answers]
-    took = _all_running(site, deployments) - begun
+    took = all_running(site, deployments) - begun
     for deployment in deployments:
-        _post(site, "/dms/node/deployment/shutdown", {"ID": deployment})
+        site.post("/dms/node/deployment/shutdown", {"ID": deployment})
     for deployment in deployments:
-        _wait(site, deployment, {"Completed"})
+        site.wait(deployment, {"Completed"})
     return took
 
 

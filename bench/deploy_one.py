@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import statistics
 import subprocess
 import tempfile
 import time
-import urllib.request
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 from bench.result import Result
 from bench.site import BenchSite
@@ -32,38 +29,15 @@ nodes:
 """
 
 
-def _post(site: BenchSite, path: str, body: dict[str, Any]) -> dict[str, Any]:
-    request = urllib.request.Request(
-        f"{site.url}/api/v1{path}",
-        data=json.dumps(body).encode(),
-        headers={"Content-Type": "application/json", "Authorization": f"Bearer {site.token}"},
-    )
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        document: dict[str, Any] = json.load(answer)
-    return document
-
-
-def _wait(site: BenchSite, deployment: str, states: set[str]) -> dict[str, Any]:
-    limit = time.monotonic() + 60
-    while time.monotonic() < limit:
-        info = _post(site, "/dms/node/deployment/info", {"ID": deployment})
-        if info["Status"] in states:
-            return info
-        if info["Status"] == "Failed":
-            raise RuntimeError(f"{deployment} failed: {info['Reason']}")
-        time.sleep(0.05)
-    raise TimeoutError(f"{deployment} is still {info['Status']}")
-
-
 def until_running(site: BenchSite) -> float:
     """Return how long one container takes; shut it down."""
     begun = time.time()
-    deployment = _post(site, "/dms/node/deployment/new", {"Ensemble": ENSEMBLE})["EnsembleID"]
-    info = _wait(site, deployment, {"Running"})
+    deployment = site.post("/dms/node/deployment/new", {"Ensemble": ENSEMBLE})["EnsembleID"]
+    info = site.wait(deployment, {"Running"})
     moments = [event["at"] for event in info["Events"] if event["data"].get("to") == "Running"]
     took = datetime.fromisoformat(moments[0]).timestamp() - begun
-    _post(site, "/dms/node/deployment/shutdown", {"ID": deployment})
-    _wait(site, deployment, {"Completed"})
+    site.post("/dms/node/deployment/shutdown", {"ID": deployment})
+    site.wait(deployment, {"Completed"})
     return took
 
 

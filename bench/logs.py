@@ -13,7 +13,6 @@ import time
 import urllib.request
 from pathlib import Path
 
-from bench.deploy_one import _post, _wait
 from bench.result import Result
 from bench.site import BenchSite
 
@@ -94,8 +93,8 @@ def run() -> list[Result]:
     try:
         with BenchSite(home) as site:
             site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
-            deployment = _post(site, "/dms/node/deployment/new", {"Ensemble": _ensemble()})["EnsembleID"]
-            info = _wait(site, deployment, {"Running"})
+            deployment = site.post("/dms/node/deployment/new", {"Ensemble": _ensemble()})["EnsembleID"]
+            info = site.wait(deployment, {"Running"})
             followed = info["Allocations"][0]
             (path,) = (home / "work" / "process").glob(f"*/{followed['execution_id']}/stdout.log")
             until = time.monotonic() + WATCH_S
@@ -103,8 +102,8 @@ def run() -> list[Result]:
             reader.start()
             _follow(site, followed["id"], ours, until)
             reader.join()
-            _post(site, "/dms/node/deployment/shutdown", {"ID": deployment})
-            _wait(site, deployment, {"Completed"})
+            site.post("/dms/node/deployment/shutdown", {"ID": deployment})
+            site.wait(deployment, {"Completed"})
     finally:
         shutil.rmtree(home, ignore_errors=True)
     return [Result("logs", _p99(ours), _p99(floor), "s (p99)")]

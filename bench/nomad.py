@@ -24,7 +24,7 @@ import psutil
 
 from bench import deploy_one, idle
 from bench.deploy_50 import COMMAND, CORES, COUNT, PATIENCE_S, RAM_MIB, THREADS
-from bench.deploy_one import IMAGE, _post, _wait
+from bench.deploy_one import IMAGE
 from bench.nomad_agent import CORE_MHZ, Agent, seconds_of
 from bench.result import Result
 from bench.site import ROOT, BenchSite
@@ -96,14 +96,14 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
     ensemble = ensemble_for(work, mark, count=work.each)
     body = {"Ensemble": json.dumps(ensemble), "DeadlineSeconds": PATIENCE_S, "Name": mark}
     with ThreadPoolExecutor(THREADS) as pool:
-        answers = list(pool.map(partial(_post, site, "/dms/node/deployment/new"), [body] * work.deployments))
+        answers = list(pool.map(partial(site.post, "/dms/node/deployment/new"), [body] * work.deployments))
     try:
         yield
     finally:
         for answer in [] if work.short else answers:
-            _post(site, "/dms/node/deployment/shutdown", {"ID": answer["EnsembleID"]})
+            site.post("/dms/node/deployment/shutdown", {"ID": answer["EnsembleID"]})
         for answer in answers:
-            _wait(site, answer["EnsembleID"], {"Completed"})
+            site.wait(answer["EnsembleID"], {"Completed"})
 
 
 @contextmanager
@@ -192,7 +192,7 @@ def commands(site: BenchSite, agent: Agent, figures: Collection[str]) -> list[Re
     name = f"hand-{uuid.uuid4().hex[:8]}"
     environment = os.environ | {"DMS_HOME": str(site.home)}
     with on_site(site, AT_HAND, name), on_nomad(agent, AT_HAND, name):
-        _wait(site, name, {"Running"})
+        site.wait(name, {"Running"})
         allocation = _running_on(agent, f"{name}-0")
         words = {
             "nomad-list": (["ps"], ["job", "status"]),

@@ -104,7 +104,7 @@ def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
     (folder / "proxy.conf").write_text(PROXY.format(folder=folder, address=address, port=port))
     floor = subprocess.Popen(["nginx", "-e", f"{folder}/error", "-c", str(folder / "proxy.conf")])
     try:
-        host, cookie = _entered(site, WEB)
+        host, cookie = host_and_cookie(site, WEB)
         ways = {"ours": (int(host.rpartition(":")[2]), host, cookie), "floor": (port, "localhost", "")}
         for way in ways.values():
             _wait(way)
@@ -121,7 +121,7 @@ def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
         floor.wait()
     ours, theirs = (max(rates[name]) for name in ("ours", "floor"))
     first, usual = (statistics.median(firsts[name]) for name in ("ours", "floor"))
-    grown = asyncio.run(_idle_mb(site, *_entered(site, SOCKETS)))
+    grown = asyncio.run(_idle_mb(site, *host_and_cookie(site, SOCKETS)))
     return [
         Result.at_least(0.5, "open-download", ours, theirs, "MB/s"),
         Result("open-first-byte", first, usual, "ms"),
@@ -129,7 +129,7 @@ def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
     ]
 
 
-def _entered(site: BenchSite, port: int, allocation: str = "here.one") -> tuple[str, str]:
+def host_and_cookie(site: BenchSite, port: int, allocation: str = "here.one") -> tuple[str, str]:
     """Log in, open the port as a browser does, and return its host and the cookie of the visit."""
     with httpx.Client(trust_env=False, timeout=30) as http:
         site.log_in(http)

@@ -14,7 +14,7 @@ import time
 from datetime import datetime
 from pathlib import Path
 
-from bench.deploy_one import IMAGE, _post
+from bench.deploy_one import IMAGE
 from bench.result import Result
 from bench.site import ROOT, BenchSite
 
@@ -42,7 +42,7 @@ def _ours(site: BenchSite, turn: int) -> float:
     name = f"output-{turn}"
     command = [str(ROOT / "dms"), "run", "--cpu", "1", "--name", name, IMAGE, "--", *COMMAND]
     last = _read(command, os.environ | {"DMS_HOME": str(site.home)})
-    found = _post(site, "/dms/node/deployment/info", {"ID": name})
+    found = site.post("/dms/node/deployment/info", {"ID": name})
     return SIZE / (last - datetime.fromisoformat(found["Allocations"][0]["started_at"]).timestamp())
 
 

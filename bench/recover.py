@@ -17,8 +17,7 @@ from typing import Any
 
 import docker
 
-from bench.deploy_50 import _all_running, _ensemble
-from bench.deploy_one import _post, _wait
+from bench.deploy_50 import all_running, ensemble_of
 from bench.result import Result
 from bench.site import BenchSite
 
@@ -50,7 +49,7 @@ def _containers(deployment: str) -> dict[str, str]:
 def _adopted(site: BenchSite, deployment: str, since: float) -> int:
     """Return of how many allocations there is a sample that is younger than `since`."""
     asked = {"EnsembleID": deployment, "Limit": COUNT}
-    rows: list[dict[str, Any]] = _post(site, "/dms/node/allocation/stats", asked)["Allocations"]
+    rows: list[dict[str, Any]] = site.post("/dms/node/allocation/stats", asked)["Allocations"]
     moments = [row.get("at") for row in rows]
     return sum(1 for at in moments if at and datetime.fromisoformat(at).timestamp() > since)
 
@@ -59,9 +58,9 @@ def run() -> list[Result]:
     """Deploy, kill, start again, and watch."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder, BenchSite(Path(folder) / "home") as site:
         site.cli("onboard", "--cpu", "1", "--ram", "6GiB", "--disk", "6GiB", "--no-gpu")
-        body = {"Ensemble": _ensemble(COUNT), "DeadlineSeconds": 300}
-        deployment = _post(site, "/dms/node/deployment/new", body)["EnsembleID"]
-        _all_running(site, [deployment])
+        body = {"Ensemble": ensemble_of(COUNT), "DeadlineSeconds": 300}
+        deployment = site.post("/dms/node/deployment/new", body)["EnsembleID"]
+        all_running(site, [deployment])
         before = _containers(deployment)
         _kill_all(site)
         killed = time.time()
@@ -75,9 +74,9 @@ def run() -> list[Result]:
         begun = time.monotonic()
         after = _containers(deployment)
         floor = time.monotonic() - begun
-        shown = _post(site, "/dms/node/deployment/info", {"ID": deployment})
+        shown = site.post("/dms/node/deployment/info", {"ID": deployment})
         unharmed = before == after and len(after) == COUNT
         unharmed &= all(row["attempt"] == 1 for row in shown["Allocations"])
-        _post(site, "/dms/node/deployment/shutdown", {"ID": deployment})
-        _wait(site, deployment, {"Completed"})
+        site.post("/dms/node/deployment/shutdown", {"ID": deployment})
+        site.wait(deployment, {"Completed"})
     return [Result("recover", ours, floor, "s", passed=adopted == COUNT and unharmed)]

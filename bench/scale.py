@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bench import idle
-from bench.deploy_one import _post
 from bench.result import Result
 from bench.site import BenchSite
 from tests.support.services import postgres_cluster
@@ -65,7 +64,7 @@ def _array(site: BenchSite, fleet: Fleet, count: int) -> tuple[float, float]:
 
     begun, processor_s = time.monotonic(), idle.processor_s(site)
     body = {"Ensemble": ENSEMBLE, "Indices": f"1-{count}", "Name": f"scale-{count}"}
-    array = Array.objects.filter(pk=_post(site, "/dms/node/deployment/array/new", body)["Array"]["ID"])
+    array = Array.objects.filter(pk=site.post("/dms/node/deployment/array/new", body)["Array"]["ID"])
     done, moved_at = 0, begun
     while not (row := array.only("done", "ended_at", "reason").get()).ended_at:
         if not fleet.answer():

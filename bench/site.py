@@ -7,9 +7,11 @@ import os
 import re
 import subprocess
 import sys
+import time
+import urllib.request
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 import httpx
 
@@ -47,6 +49,29 @@ class BenchSite:
         except subprocess.CalledProcessError as error:
             error.add_note(error.stderr)
             raise
+
+    def post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        """Call a behavior through the REST API."""
+        request = urllib.request.Request(
+            f"{self.url}/api/v1{path}",
+            data=json.dumps(body).encode(),
+            headers={"Content-Type": "application/json", "Authorization": f"Bearer {self.token}"},
+        )
+        with urllib.request.urlopen(request, timeout=60) as answer:
+            document: dict[str, Any] = json.load(answer)
+        return document
+
+    def wait(self, deployment: str, states: set[str]) -> dict[str, Any]:
+        """Wait until a deployment has one of these states, and return its description."""
+        limit = time.monotonic() + 60
+        while time.monotonic() < limit:
+            info = self.post("/dms/node/deployment/info", {"ID": deployment})
+            if info["Status"] in states:
+                return info
+            if info["Status"] == "Failed":
+                raise RuntimeError(f"{deployment} failed: {info['Reason']}")
+            time.sleep(0.05)
+        raise TimeoutError(f"{deployment} is still {info['Status']}")
 
     def onboard(self) -> None:
         """Offer one core, and enough memory and disk for fifty small containers."""

@@ -24,7 +24,7 @@ from typing import Any
 import docker
 
 from bench.move import pause_share
-from bench.open import _entered
+from bench.open import host_and_cookie
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
@@ -145,7 +145,7 @@ def _applied(site: BenchSite, folder: Path) -> Iterator[Project]:
 def _failed_requests(site: BenchSite, project: Project) -> Result:
     """Update `web` again and again while requests come through its web address at a fixed rate."""
     rows = json.loads(site.cli("get", "allocations", "--json"))["items"]
-    host, cookie = _entered(
+    host, cookie = host_and_cookie(
         site, 8080, next(row["id"] for row in rows if row["name"] == "web").partition("_")[2]
     )
     port, headers, over = int(host.rpartition(":")[2]), {"Host": host, "Cookie": cookie}, threading.Event()
