@@ -101,9 +101,11 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
-        if one.machine.given_up:
+        wanted = facts.version[one.name]
+        # A machine that is only offboarded and stopped looks given up, too. It may return with a kept container.
+        if one.machine.given_up and (wanted.restores or not wanted.spec.workload.keep_container):
             return f"its node {one.machine.name} was given up"
-        if facts.version[one.name].restores and not one.site:
+        if wanted.restores and not one.site:
             if lease_over(one.machine.lost_at, now):
                 return f"its node {one.machine.name} is lost"
             if not one.begun:  # it may have stood by for a restore that was given up

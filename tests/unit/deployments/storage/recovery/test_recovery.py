@@ -508,6 +508,20 @@ def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_
     assert (f"its volumes are on the node {lab.first.name}" in row.reason) == bool(volumes)
 
 
+def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(lab: Lab) -> None:
+    tree = database(word="stay_down")
+    tree["allocations"]["db"]["execution"]["keep_container"] = True
+    row = lab.deploy(tree)
+    [machine] = runs_on(row)
+    stop_ask(row, "enough", actor=lab.owner.did)
+    step(row)
+    Onboarding.objects.filter(node=machine).delete()
+    leave(machine, timezone.now())
+    with pytest.raises(Refusal, match="not onboarded"):
+        lab.start(row)
+    assert row.instances.get().desired == states.Desired.STOP
+
+
 def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
