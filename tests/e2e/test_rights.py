@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
 from tests.support.engine import client
+from tests.support.services import wait_for
 from tests.support.site import ROOT, Site
 
 TICKS = ensemble("trap exit TERM; while true; do echo tick; sleep 0.2; done", image=IMAGE)
@@ -33,7 +35,13 @@ def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deploymen
     with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as command:
         try:
             assert command.stdout is not None and command.stdout.readline() == b"tick\n"
+            # The command also asks for a list each second. Refused there, it would end before the site has acted.
+            command.send_signal(signal.SIGSTOP)
             site.cli("user", "disable", "follower")
+            wait_for(
+                lambda: "is broken off" in site.log("web")[of_other_tests:], what="the end of the stream"
+            )
+            command.send_signal(signal.SIGCONT)
             assert b"does not accept the token" in command.communicate(timeout=60)[1]
         finally:
             command.kill()
