@@ -97,7 +97,8 @@ class Submitter:
         there = [one for one in self._world.all("/deployments/") if one["name"] == name]
         if there:
             return str(there[0]["id"])
-        return str(self._world.call("/dms/node/deployment/new", payload)["EnsembleID"])
+        # The site may still carry out a request that we gave up. So only an error or a broken connection repeats it.
+        return str(self._world.call("/dms/node/deployment/new", payload, timeout_s=SETTLED_S)["EnsembleID"])
 
     def end(self, key: str) -> None:
         """Shut a deployment down, however long the site does not answer; one that has ended already is well."""

@@ -13,6 +13,7 @@ import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
@@ -80,7 +81,9 @@ class World:
             until(up_or_down, timeout_s=UP_S)
             self.cli("up", "--detach", "--port", str(self.port))
 
-    def call(self, path: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:
+    def call(
+        self, path: str, payload: dict[str, Any] | None = None, *, timeout_s: float = 10
+    ) -> dict[str, Any]:
         """Ask the site over REST: POST with a payload, else GET. Raises Unreachable when there is no answer."""
         try:
             token = (self.home / "secrets" / "cli-token").read_text().strip()
@@ -89,14 +92,14 @@ class World:
                 data=None if payload is None else json.dumps(payload).encode(),
                 headers={"Content-Type": "application/json", "Authorization": f"Bearer {token}"},
             )
-            with urllib.request.urlopen(request, timeout=10) as answer:
+            with urllib.request.urlopen(request, timeout=timeout_s) as answer:
                 document: dict[str, Any] = json.load(answer)
         except urllib.error.HTTPError as error:
             text = error.read().decode(errors="replace")
             if error.code < 500:
                 raise RuntimeError(f"{path}: {error.code} {text}") from None
             raise Unreachable(f"{error.code} {text}") from None
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, HTTPException) as error:
             raise Unreachable(str(error)) from None
         return document
 
