@@ -105,6 +105,7 @@ class Numbers(BidNumbers):
 
     # Other sites.
     peer_connect_timeout_s: float = 3.0
+    peer_unacknowledged_s: float = 12.0  # a connection ends if the other machine takes no data for so long
     # Connections to other sites: how long an idle one is kept, how many may be idle, and how many may exist.
     peer_connection_kept_s: float = 30.0
     peer_connections_kept_max: int = 64

@@ -10,6 +10,7 @@ import hashlib
 import json
 import os
 import re
+import socket
 import ssl
 import threading
 import time
@@ -91,6 +92,17 @@ def traced(event: str, facts: Mapping[str, Any]) -> None:
         cut_when_stopping(facts["return_value"].get_extra_info("socket"))
 
 
+def _traced_to_site(event: str, facts: Mapping[str, Any]) -> None:
+    """As `traced`, and have the kernel end the connection when the other machine acknowledges nothing.
+
+    On a kept connection, a machine that has vanished would otherwise look like a site that is only slow.
+    """
+    traced(event, facts)
+    if event.endswith(".connect_tcp.complete"):
+        link, limit_ms = facts["return_value"].get_extra_info("socket"), NUMBERS.peer_unacknowledged_s * 1000
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(limit_ms))
+
+
 class Https:
     """Connection pools of this process: one for all public certificates, one for each self-signed. Thread-safe."""
 
@@ -152,13 +164,17 @@ class Https:
         pin = address.partition(PIN_MARK)[2]
         site = address_check(address, plain=plain_allowed())
         patience = httpx.Timeout(timeout_s, connect=min(timeout_s, connect_s))
-        ends_at = time.monotonic() + timeout_s
+        began = time.monotonic()
         try:
             with self._http(pin).stream(
-                method, f"{site}/api/v1{path}", timeout=patience, extensions={"trace": traced}, **options
+                method,
+                f"{site}/api/v1{path}",
+                timeout=patience,
+                extensions={"trace": _traced_to_site},
+                **options,
             ) as response:
                 source = _source(response)
-                body = _bounded(response, site, ends_at)
+                body = _bounded(response, site, began + timeout_s)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as fault:
             step = step_of(fault)
             said = ERRNO.sub("", str(fault)) or type(fault).__name__
@@ -170,8 +186,9 @@ class Https:
                 lasting=step == "tls" or unknown_name(fault),
             ) from None
         except httpx.TimeoutException:
+            waited_s = min(timeout_s, time.monotonic() - began)
             raise Unreachable(
-                "answer", f"{site} did not answer within {timeout_s:.0f} s", address=site
+                "answer", f"{site} did not answer within {waited_s:.0f} s", address=site
             ) from None
         except (httpx.HTTPError, httpx.InvalidURL) as fault:
             raise Unreachable("answer", f"the connection to {site} broke: {fault}", address=site) from None

@@ -5,10 +5,13 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
 from capabilities.key.rules.keys import PrivateKey
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.models import Peer, PeerEvent
 from node.peers.rules.addresses import AddressRecord, pinned
@@ -18,11 +21,14 @@ from node.peers.services.peers import peer_learn
 from tests.support.tls_proxy import tls_proxy
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import ADDRESS, Other, reachable
+from workers.transport import https
 from workers.transport.https import Https
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 # For what answers at once, unless the machine is busy with something else.
 PATIENCE_S = 30.0
+# The kernel drops each packet whose TTL is below this option of a socket. Python has no name for it.
+IP_MINTTL = 21
 
 
 @pytest.fixture
@@ -370,3 +376,32 @@ def test_the_next_try_begins_elsewhere_than_where_no_answer_came(here, there):
     with pytest.raises(Unreachable):
         sending.ask(sending.Destination(there.actor, tuple(peer.addresses), peer), "/x", None)
     assert Peer.objects.get().used_address == own
+
+
+@pytest.fixture
+def kept(monkeypatch):
+    """A transport that has kept a connection, the address of its other end, and the socket there."""
+    monkeypatch.setattr(https, "NUMBERS", replace(NUMBERS, peer_unacknowledged_s=0.5))
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
+        transport, address = Https(), f"http://127.0.0.1:{server.getsockname()[1]}"
+        first = pool.submit(transport.handle, address, PATIENCE_S)
+        with server.accept()[0] as link:
+            link.recv(65_536)
+            link.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
+            assert first.result() == b"{}"
+            yield transport, address, link
+
+
+def test_a_kept_connection_to_a_vanished_machine_ends_before_the_message_expires(kept):
+    transport, address, link = kept
+    link.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
+    with pytest.raises(Unreachable, match="did not answer") as lost:
+        transport.carry(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S)
+    assert f"within {PATIENCE_S:.0f} s" not in lost.value.detail
+    assert not lost.value.again
+
+
+def test_a_site_that_is_only_slow_gets_all_the_time_of_the_message(kept):
+    transport, address, _ = kept
+    with pytest.raises(Unreachable, match="did not answer within 2 s"):
+        transport.carry(b"{}", address, "invoke", 2.0, PATIENCE_S)
