@@ -20,7 +20,8 @@ allocations:
     executor: docker
     failure_recovery: one_for_one
     depends_on: [ollama]
-    resources: {cpu: {cores: 0.5}, ram: {size: 2}, disk: {size: 5}}
+    # Its start takes about a minute of one core.
+    resources: {cpu: {cores: 1}, ram: {size: 2}, disk: {size: 5}}
     execution:
       type: docker
       image: {{ page }}

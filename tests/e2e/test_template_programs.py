@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.e2e.browser import Visitor, chromium, shown_deployment
-from tests.e2e.working import reached, shut_down
+from tests.e2e.working import onboard_when_free, reached, shut_down
 from tests.support.apps.editors import CODE_SERVER
 from tests.support.apps.models import OLLAMA, OPEN_WEBUI
 from tests.support.apps.science import PYTORCH
@@ -117,6 +117,7 @@ def test_a_training_goes_on_from_its_checkpoint(site: Site, window: Visitor, tmp
 
 
 def test_the_chat_page_talks_to_ollama(site: Site, window: Visitor) -> None:
+    onboard_when_free(site, "--cpu", "1.5")
     fields = {"Name": Chat.template, "Cores": "0.5", "Memory in GiB": "1", "Disk in GiB": "1"}
     images = {"Image of Ollama": OLLAMA.build(), "Image of the chat page": OPEN_WEBUI.build()}
     made = deployed(window, "Ollama with a chat page", fields | images)

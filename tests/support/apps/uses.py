@@ -239,6 +239,7 @@ class Vllm(ModelServer):
 class Chat(Use):
     template = "ollama"
     images: ClassVar = {"image": models.OLLAMA, "page": models.OPEN_WEBUI}
+    fields: ClassVar = {"cores": "0.5"}
     # The model continues what it is told, by a few words.
     modelfile = f"FROM {GGUF_FILE}\nTEMPLATE {{{{ .Prompt }}}}\n" + "".join(
         f"PARAMETER {setting}\n"
