@@ -6,10 +6,12 @@ A worker that connects to the broker sends each of its periodic tasks once. It n
 from __future__ import annotations
 
 import functools
+import threading
 import time
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
+from operator import attrgetter
 from typing import Any, Final
 from uuid import UUID
 
@@ -31,8 +33,10 @@ from workers.runtime.schedule import EACH_NODE
 KEY: Final = ("name", "queue")
 # The header of a periodic message that says when beat has sent it.
 SENT_HEADER: Final = "dms_sent"
-# When this process last wrote a run of a task, and with which error.
+# When this process last noted a run of a task, and with which error.
 _noted: Final[dict[tuple[str, str], tuple[float, str]]] = {}
+_unwritten: Final[dict[tuple[str, str], PeriodicTask]] = {}
+_writing: Final = threading.Lock()
 
 
 def entries_for(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry]:
@@ -77,6 +81,7 @@ def _row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
 
 
 def _write(rows: Iterable[PeriodicTask], *fields: str) -> None:
+    rows = sorted(rows, key=attrgetter(*KEY))  # two writers in another order could deadlock
     PeriodicTask.objects.bulk_create(rows, update_conflicts=True, unique_fields=KEY, update_fields=fields)
 
 
@@ -143,5 +148,18 @@ def note_run(task: Any, retval: object = None, **_: Any) -> None:
     before = _noted.get((task.name, queue))
     if before is None or before[1] != error or time.monotonic() - before[0] >= NUMBERS.periodic_noted_s:
         _noted[task.name, queue] = time.monotonic(), error
-        with suppress(DatabaseFault):  # the row is only shown, and a later run writes it
-            _write([_row(entry, last_run_at=timezone.now(), error=error)], "last_run_at", "error")
+        _unwritten[task.name, queue] = _row(entry, last_run_at=timezone.now(), error=error)
+    _runs_write()
+
+
+def _runs_write() -> None:
+    """Write all noted runs at once. While another thread does that, leave them to the end of the next periodic task.
+
+    On a busy site, a writer for each task would fill the queue for SQLite's lock, and all real work would wait there.
+    """
+    if _unwritten and _writing.acquire(blocking=False):
+        try:
+            with suppress(DatabaseFault):  # the rows are only shown, and later runs write them
+                _write([_unwritten.pop(key) for key in list(_unwritten)], "last_run_at", "error")
+        finally:
+            _writing.release()

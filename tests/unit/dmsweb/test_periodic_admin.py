@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from django.db import connection
 from django.urls import reverse
 
 from node.models import PeriodicTask
@@ -32,6 +33,20 @@ def test_a_run_is_written_from_time_to_time_and_a_new_outcome_at_once(django_ass
     assert PeriodicTask.objects.get().error == "OSError: no room"
     ran("monitor.nodes", "monitor")
     assert PeriodicTask.objects.get().error == ""
+
+
+def test_runs_that_end_during_a_write_share_the_next_one(django_assert_num_queries) -> None:
+    def others_end_first(execute, *statement):
+        ran("monitor.news", "monitor")
+        ran("monitor.grants", "monitor", OSError("no room"))
+        return execute(*statement)
+
+    with django_assert_num_queries(1), connection.execute_wrapper(others_end_first):
+        ran("monitor.nodes", "monitor")
+    with django_assert_num_queries(1):
+        ran("monitor.nodes", "monitor")
+    errors = dict(PeriodicTask.objects.values_list("name", "error"))
+    assert errors == {"nodes": "", "news": "", "grants": "OSError: no room"}
 
 
 def test_the_page_shows_a_failed_run_and_that_no_beat_lives(people) -> None:
