@@ -24,6 +24,18 @@ def lock_keep(path: Path, *, wait: bool = False) -> bool:
 
 
 @contextmanager
+def locked(path: Path, *, shared: bool = False) -> Iterator[None]:
+    """Wait for the lock of a file, and hold it. Several may hold it `shared` at once."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_SH if shared else fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(handle)
+
+
+@contextmanager
 def locked_if_free(path: Path) -> Iterator[bool]:
     """Hold the lock of a file if it is free, and delete the file afterwards."""
     file = lock_take(path)

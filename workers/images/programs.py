@@ -13,10 +13,10 @@ from typing import Final, TypeVar
 from docker.errors import ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
+from node.workers.locks import locked
 from workers.executors.docker.engine import Engine
 from workers.images import base
 from workers.images.base_files import Layer, libraries
-from workers.network.bridges import locked
 
 Result = TypeVar("Result")
 # Programs for administrators are not on an ordinary user's PATH.

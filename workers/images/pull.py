@@ -10,13 +10,13 @@ from docker.utils import parse_repository_tag
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.storage.image.rules import FETCH
+from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images.exchange import asked
 from workers.images.logins import Login, operators
 from workers.images.rules import Progress, failure
-from workers.network.bridges import locked
 
 
 def obtain(

@@ -8,10 +8,8 @@ the deployment's id as that label. Those serve only their deployment.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
-import os
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -22,6 +20,7 @@ from pathlib import Path
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
+from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.network.firewall.bridges import latch
@@ -48,18 +47,6 @@ UNUSED_MAX = 8
 def network_name(node_did: str, label: str) -> str:
     """Return the name of the network with a label. It is short, and unique among the nodes that share the engine."""
     return "dms-" + hashlib.sha256(f"{node_did}\0{label}".encode()).hexdigest()[:20]
-
-
-@contextmanager
-def locked(path: Path) -> Iterator[None]:
-    """Hold an exclusive lock between processes. Without it the engine would create two networks with the same name."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(handle)
 
 
 @dataclass(slots=True)
@@ -134,6 +121,7 @@ class Networks:
         self._engine = engine
         self._guarded = guarded
         self._node_did = node_did
+        # Without this lock, the engine would create two networks with the same name.
         self._turn = home / "run" / "docker-network.create.lock"
         self._file = AssignmentsFile(home / "work" / "networks.json", home / "run" / "docker-network.lock")
         self._used: set[bool] = set()  # the kinds, guarded or not, needed since the last `stand_by`

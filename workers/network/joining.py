@@ -28,9 +28,9 @@ from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
 from deployments.spec.ensemble.workload.networks import Network
 from node.models import Node
 from node.selectors import local_ids
+from node.workers.locks import locked
 from workers.executors.base import Executor, ExecutorError, Membership
 from workers.executors.registry import executors
-from workers.network.bridges import locked
 from workers.probes.network import own_address, routed_address
 
 logger = logging.getLogger(__name__)

@@ -23,10 +23,10 @@ from deployments.lifecycle.allocation.services.names import (
 )
 from deployments.models import Allocation
 from node.selectors import local_ids
+from node.workers.locks import locked
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.network import joining
-from workers.network.bridges import locked
 from workers.network.firewall.orders import guard
 from workers.runner.job import Job
 from workers.runner.request import executor_of

@@ -23,6 +23,7 @@ from docker.errors import APIError, ImageNotFound
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.rules.browsing import FOR_SSH
+from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -30,7 +31,6 @@ from workers.executors.docker.rules.documents import Container
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import STREAMS, chunks_of, is_in
 from workers.images import base
-from workers.network.bridges import locked
 from workers.storage.browse.here import Files, program_text, request
 
 PLACE = "/volumes"

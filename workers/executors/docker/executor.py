@@ -27,6 +27,7 @@ from deployments.spec.ensemble.workload.hooks import Hook, PreStartHook
 from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
+from node.workers.locks import locked
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -74,7 +75,6 @@ from workers.images.exchange import awaited
 from workers.images.platforms import platforms
 from workers.images.stock import Stock
 from workers.images.supply import Images
-from workers.network.bridges import locked
 from workers.network.firewall.firewall import Firewall
 from workers.network.names.keeper import Keeper
 from workers.network.names.memberships import Memberships

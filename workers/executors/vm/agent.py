@@ -18,9 +18,9 @@ from typing import Any, Final
 
 from deployments.access.exec.rules import LOGIN
 from deployments.outside import Command
+from node.workers.locks import locked
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
-from workers.network.bridges import locked
 
 ANSWER_S: Final = 10
 PAUSES_S: Final = (0.05, 0.1, 0.2, 0.4, 0.8)

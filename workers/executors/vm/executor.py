@@ -9,6 +9,7 @@ from functools import cached_property
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
+from node.workers.locks import locked
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.rules.documents import Container
@@ -20,7 +21,6 @@ from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.forwarder import Forwarders
 from workers.executors.vm.guest import in_container
-from workers.network.bridges import locked
 from workers.network.names.tool import Tool
 from workers.probes.kvm import group_of_kvm
 

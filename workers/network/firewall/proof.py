@@ -16,12 +16,13 @@ from docker.errors import ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
 from node.firewall.rules.egress import Proof
+from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.rules.documents import HostConfig
 from workers.images import base
-from workers.network.bridges import PROOF, Networks, locked, network_name
+from workers.network.bridges import PROOF, Networks, network_name
 from workers.network.firewall.table import Table
 from workers.network.firewall.watchdog import IMAGE, document
 from workers.network.names.doubles import network_inspect

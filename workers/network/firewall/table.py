@@ -11,9 +11,10 @@ from typing import Final
 from docker.errors import NotFound
 
 from node.firewall.rules.egress import Egress, Reach
+from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.network.bridges import NETWORK, PROOF, Networks, is_guarded, locked
+from workers.network.bridges import NETWORK, PROOF, Networks, is_guarded
 from workers.network.firewall import bridges, rules
 from workers.network.firewall.files import Files, Loaded
 from workers.network.firewall.watchdog import Watchdog

@@ -17,10 +17,10 @@ from typing import Final
 from deployments.access.subnet.rules.pool import PREFIX
 from deployments.access.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
 from deployments.spec.ensemble.workload.networks import USUAL, Network
+from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError, Membership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules import documents
-from workers.network.bridges import locked
 from workers.network.firewall.firewall import Firewall
 from workers.network.names import lookups, routes
 from workers.network.names.endpoints import Endpoints

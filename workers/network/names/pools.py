@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
-from workers.network.bridges import locked
+from node.workers.locks import locked
 from workers.network.names.parts import SegmentShare
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.

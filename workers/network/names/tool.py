@@ -13,6 +13,7 @@ from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK
+from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import OF_CONTAINER
@@ -21,7 +22,6 @@ from workers.executors.docker.rules.limits import without
 from workers.executors.docker.rules.rights import ALL, NO_NEW
 from workers.executors.docker.starting.volumes import passing
 from workers.images import base
-from workers.network.bridges import locked
 
 Step = Sequence[object]
 PYTHON: Final = ("python3", "-I", "-S", "-c")

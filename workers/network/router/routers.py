@@ -12,11 +12,11 @@ from typing import Final
 from docker.errors import APIError, DockerException
 
 from deployments.access.subnet.rules.wire import Endpoint, Plan, Report
+from node.workers.locks import locked
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base
 from workers.images.programs import located
-from workers.network.bridges import locked
 from workers.network.router.container import CARRIER, IMAGE, ROUTER, TUN, Container, Found, Outside
 from workers.network.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
 from workers.network.router.rules import settings

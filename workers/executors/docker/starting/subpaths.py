@@ -21,6 +21,7 @@ from django.conf import settings
 from docker.errors import APIError, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
+from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -31,7 +32,6 @@ from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import chunks_of
 from workers.executors.order import Mount
 from workers.images import base
-from workers.network.bridges import locked
 
 HELD: Final = b"held"
 # It prints the number of the first folder that fails. It ends with its input, and so with a worker that is killed.
