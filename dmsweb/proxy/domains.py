@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections.abc import Callable
@@ -11,6 +10,7 @@ from typing import Generic, TypeVar
 from django.db import DatabaseError, close_old_connections
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.single_flight import SingleFlight
 from deployments.access.open.publishing import domains
 from dmsweb.request_threads import in_request_thread
 from node.site.rules import PublicNames
@@ -27,18 +27,15 @@ class Remembered(Generic[Known]):
         self.last = first
         self._read, self._kept_s = read, kept_s
         self._until = 0.0
-        self._reading: asyncio.Future[Known] | None = None
+        self._reads = SingleFlight[Known]()
 
     async def fresh(self) -> Known:
         """Return the value, and read it first if it is old. Requests that come meanwhile wait for the same read."""
         if self._until < time.monotonic():
-            if self._reading is None:
-                self._reading = asyncio.ensure_future(in_request_thread(self._connected))
             try:
-                self.last = await asyncio.shield(self._reading)
+                self.last = await self._reads.run(None, lambda: in_request_thread(self._connected))
             except DatabaseError as fault:
                 logger.warning("the names of the site and its services: %s", fault)
-            self._reading = None
             self._until = time.monotonic() + self._kept_s
         return self.last
 

@@ -22,6 +22,7 @@ from capabilities.connections import disconnect
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.single_flight import SingleFlight
 from capabilities.rules.supplies import Holder
 from deployments.access.open.publishing import open_to_all
 from deployments.access.open.routes import service_of
@@ -98,7 +99,7 @@ class Gate:
     """The checks of this process."""
 
     _kept: dict[Key, Kept] = field(default_factory=dict)
-    _looking: dict[Key, asyncio.Future[Kept]] = field(default_factory=dict)
+    _checks: SingleFlight[Kept] = field(default_factory=SingleFlight)
     _hearing: asyncio.Task[None] | None = None
     _groups: set[str] = field(default_factory=set)
     _channel: str = ""
@@ -122,14 +123,8 @@ class Gate:
 
     async def _look(self, key: Key) -> Kept:
         """Check once for all requests that wait for the same result."""
-        looking = self._looking.get(key)
-        if looking is None:
-            looking = asyncio.ensure_future(
-                asyncio.get_running_loop().run_in_executor(_threads, _checked, key)
-            )
-            self._looking[key] = looking
-            looking.add_done_callback(lambda _: self._looking.pop(key, None))
-        kept = await asyncio.shield(looking)
+        loop = asyncio.get_running_loop()
+        kept = await self._checks.run(key, lambda: loop.run_in_executor(_threads, _checked, key))
         while len(self._kept) >= KEPT_MAX:
             del self._kept[next(iter(self._kept))]
         self._kept[key] = kept

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.single_flight import SingleFlight
 from deployments.models import Allocation
 from deployments.outside import Unopened
 from deployments.remote.services.routing import site_of
@@ -22,6 +23,9 @@ from workers.streams.terminals import allocation_row, execution_here
 
 Factory = Callable[[], asyncio.Protocol]
 Connected = tuple[asyncio.Transport, asyncio.Protocol]
+Connect = Callable[[int, str, Factory], Awaitable[Connected]]
+# Each request with a body needs a new connection, and a look-up asks both the database and the engine.
+_lookups = SingleFlight[Connect]()
 
 
 class AllocationConnections:
@@ -29,11 +33,11 @@ class AllocationConnections:
 
     async def open(self, allocation_id: str, port: int, factory: Factory, host: str = "") -> Connected:
         """Connect to a port of the allocation; see `deployments.outside.ConnectionSource`."""
-        connect = await in_thread(lambda: _way(allocation_id))
+        connect = await _lookups.run(allocation_id, lambda: in_thread(lambda: _way(allocation_id)))
         return await connect(port, host, factory)
 
 
-def _way(allocation_id: str) -> Callable[[int, str, Factory], Awaitable[Connected]]:
+def _way(allocation_id: str) -> Connect:
     """Return the function that connects to the allocation; Unopened if it cannot be reached.
 
     The engine tells the address each time: after a restart another container may have the former one.

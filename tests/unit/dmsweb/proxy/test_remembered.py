@@ -1,0 +1,17 @@
+"""The web process remembers the names of the site for a moment."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from dmsweb.proxy.domains import Remembered
+
+
+@pytest.mark.django_db(transaction=True)
+async def test_an_unexpected_error_is_not_remembered() -> None:
+    names = Remembered(Mock(side_effect=[OSError("too many open files"), "shop"]), "", kept_s=60)
+    with pytest.raises(OSError, match="too many"):
+        await names.fresh()
+    assert await names.fresh() == "shop"
