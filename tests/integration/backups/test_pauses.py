@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,11 +17,15 @@ import pytest
 from docker.models.containers import Container
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.outside import Command
+from deployments.rules.browsing import PAUSE
+from tests.integration.docker_rig import Rig
+from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.support.engine import client
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hooks import pausing
+from workers.executors.docker.hooks import exec_lock, pausing
 from workers.executors.docker.hooks.pausing import Pause, paused_since, pauses_end
 from workers.images import base
 
@@ -67,6 +73,42 @@ def test_a_pause_that_nobody_ends_runs_out_and_says_so(
     pause = Pause(Engine(), str(container.id), tmp_path, "x-1")
     pause.read()
     assert (pause.read(), pause.wait(), state(container)) == (None, 1, "running")
+
+
+def test_a_pause_ends_although_commands_start_all_the_time(rig: Rig) -> None:
+    name, over, ran = rig.start("sleep", "600"), threading.Event(), threading.Event()
+
+    def check_health() -> None:
+        while not over.is_set():
+            with suppress(ExecutorError):  # the engine refuses a command during a pause
+                if rig.docker.run_inside(name, ["true"], timeout_s=60, max_bytes=100)[0] == 0:
+                    ran.set()
+
+    with ThreadPoolExecutor() as pool:
+        checks = [pool.submit(check_health) for _ in range(2)]
+        try:
+            for _ in range(40):  # without the lock, about one pause in fifteen never ends
+                ran.clear()
+                assert ran.wait(60)
+                with closing(rig.docker.open_terminal(name, Command(files=PAUSE))) as pause:
+                    rig.docker.inspect(name)
+                assert pause.wait() == 0
+        finally:
+            over.set()
+    for check in checks:
+        check.result()
+    rig.docker.remove(name)
+    assert not list(rig.home.glob("run/execs/*"))
+
+
+def test_a_command_that_nobody_starts_does_not_prevent_a_pause(
+    container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)
+    container.client.api.exec_create(container.id, ["true"])
+    with closing(Pause(Engine(), str(container.id), tmp_path, "x-1")):
+        assert state(container) == "paused"
+    container.restart(timeout=0)  # the engine then forgets the command
 
 
 @pytest.mark.parametrize("with_guard", [False, True])

@@ -47,6 +47,7 @@ from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Console, Input
+from workers.executors.docker.hooks.exec_lock import ExecLock
 from workers.executors.docker.hooks.pausing import Pause
 from workers.executors.docker.hooks.rules import request_for
 from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
@@ -124,7 +125,7 @@ class DockerExecutor(Defaults):
             make_own=self._make_own_image,
         )
         self._preparations = Preparations(home / "work" / "prepared", self._forget)
-        self._hooks = Hooks(self._engine, node_did, home / "work" / "hooks")
+        self._hooks = Hooks(self._engine, node_did, home)
         self._subpaths = Leftovers(self._engine, node_did, home / "work" / "subpaths")
         self._bind_address = bind_address
         self._meter = Meter(self._engine)
@@ -398,6 +399,7 @@ class DockerExecutor(Defaults):
         self._recording(execution_id).remove()
         self._hooks.end(execution_id)
         self._hooks.journal(execution_id).remove()
+        ExecLock(self._home, execution_id).remove()
         if (built := self._built / self._container(execution_id)).exists():
             # A worker that was killed may have left the container of a build.
             with suppress(APIError, ExecutorError):
@@ -481,13 +483,14 @@ class DockerExecutor(Defaults):
             return Console(self._engine, document, command)
         if command.attach:
             return Input(self._engine, document)
-        return terminal.opened(self._engine, document, command)
+        return terminal.opened(self._engine, document, command, ExecLock(self._home, execution_id))
 
     def end_terminal(self, execution_id: str, handle: str) -> None:
         """End the processes that a terminal left behind in the container."""
         document = self._document(execution_id)
         if document is not None and (document.get("State") or {}).get("Running"):
-            terminal.ended(self._engine, document, handle)
+            with ExecLock(self._home, execution_id).starting():
+                terminal.ended(self._engine, document, handle)
 
     def disk_used_bytes(self, execution_id: str) -> int:
         """Return the bytes written to the container's layer and to its image's volumes; 0 when it is gone."""

@@ -22,6 +22,7 @@ from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hooks.exec_lock import ExecLock
 from workers.executors.docker.rules.documents import Container, ContainerState
 from workers.executors.docker.streams import frames
 
@@ -59,10 +60,12 @@ class DockerTerminal:
         command: Command,
         lines: list[list[str]],
         document: Container,
+        lock: ExecLock,
     ) -> None:
         config = document.get("Config") or {}
         self._engine = engine
         self._container = container
+        self._lock = lock
         self._command = command
         self._lines = lines
         self._user = command.user or str(config.get("User") or "")
@@ -78,7 +81,10 @@ class DockerTerminal:
     def _start(self) -> None:
         """Start the first of the remaining command lines."""
         command = self._command
-        with self._engine.errors("preparing the command"):
+        body: dict[str, object] = {"Detach": False, "Tty": command.tty}
+        if command.tty and takes_size(self._engine):
+            body["ConsoleSize"] = list(self._window)
+        with self._lock.starting(), self._engine.errors("preparing the command"):
             self._exec = self._engine.client().exec_create(
                 self._container,
                 self._lines.pop(0),
@@ -87,10 +93,7 @@ class DockerTerminal:
                 environment=self._environment,
                 user=self._user,
             )["Id"]
-        body: dict[str, object] = {"Detach": False, "Tty": command.tty}
-        if command.tty and takes_size(self._engine):
-            body["ConsoleSize"] = list(self._window)
-        self._connection, begun = hijacked(self._engine, f"/exec/{self._exec}/start", body)
+            self._connection, begun = hijacked(self._engine, f"/exec/{self._exec}/start", body)
         chunks = chunks_of(self._connection, begun)
         self._pieces: Iterator[tuple[str, bytes]] = (
             (("stdout", chunk) for chunk in chunks)
@@ -204,15 +207,16 @@ class DockerTerminal:
         return True
 
     def _inside(self, name: str) -> None:
-        signal_marked(self._engine, self._container, f"{shell.MARK}={self._mark}", name, self._user)
+        with self._lock.starting():
+            signal_marked(self._engine, self._container, f"{shell.MARK}={self._mark}", name, self._user)
 
 
-def opened(engine: Engine, document: Container, command: Command) -> DockerTerminal:
+def opened(engine: Engine, document: Container, command: Command, lock: ExecLock) -> DockerTerminal:
     """Run `command` in the container of `document`. ExecutorError with the engine's message when that fails."""
     lines = [shell.argv_of(command)]
     if command.tty and not takes_size(engine):
         lines.insert(0, ["/bin/sh", "-c", SIZED, "sh", str(command.rows), str(command.columns), *lines[0]])
-    return DockerTerminal(engine, str(document["Id"]), command, lines, document)
+    return DockerTerminal(engine, str(document["Id"]), command, lines, document, lock)
 
 
 def ended(engine: Engine, document: Container, handle: str) -> None:

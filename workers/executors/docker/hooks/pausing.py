@@ -21,6 +21,7 @@ from capabilities.rules.numbers import NUMBERS
 from node.workers.locks import lock_take
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.hooks.exec_lock import ExecLock
 
 # A line means that the pause is over. Without one, the input has ended because its writer was killed.
 GUARD: Final = 'read -r line || exec "$@"'
@@ -60,9 +61,12 @@ class Pause:
         self._timer = threading.Timer(NUMBERS.backup_pause_s, self._end, (True,))
         self._timer.daemon = True
         try:
-            with engine.errors("pausing the container"):
+            with (
+                engine.errors("pausing the container"),
+                ExecLock(home, execution_id).pausing(engine, container),
+            ):
                 engine.client().pause(container)
-        except ExecutorError:
+        except (ExecutorError, OSError):
             self._end()
             raise
         self._timer.start()

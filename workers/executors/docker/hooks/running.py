@@ -22,6 +22,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hooks.exec_lock import ExecLock
 from workers.executors.docker.hooks.journal import Journal
 from workers.executors.docker.hooks.rules import execution_of, request_for
 from workers.executors.docker.rules.container import container_name
@@ -64,14 +65,14 @@ class Watch:
 class Hooks:
     """The hooks of one node's executions. Each method that runs some raises HookFailed at the first failure."""
 
-    def __init__(self, engine: Engine, node_did: str, folder: Path) -> None:
+    def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
         self._engine = engine
         self._node_did = node_did
-        self._folder = folder
+        self._home = home
 
     def journal(self, execution_id: str) -> Journal:
         """Return the journal of an execution. Its folder exists only if that has hooks."""
-        return Journal(self._folder / self._container(execution_id))
+        return Journal(self._home / "work" / "hooks" / self._container(execution_id))
 
     @contextmanager
     def failing(self, execution_id: str, kill: Callable[[str, Cause, str], None]) -> Iterator[None]:
@@ -125,7 +126,7 @@ class Hooks:
             try:
                 if journal.noted(hook.name) == DONE or not self._runs(container):
                     continue
-                code = self._exec(container, hook, journal, watch, covers)
+                code = self._exec(execution_id, hook, watch, covers)
                 if code and self._runs(container):
                     raise HookFailed(Cause.EXIT_CODE, f"exit code {code} from its {hook}")
             except ExecutorError as error:
@@ -185,11 +186,12 @@ class Hooks:
                 Cause.DISK_LIMIT, f"its {hook} wrote {show_bytes(used)}, and may write {show_bytes(most)}"
             )
 
-    def _exec(self, container: str, hook: Hook, journal: Journal, watch: Watch, covers: Covers) -> int:
+    def _exec(self, execution_id: str, hook: Hook, watch: Watch, covers: Covers) -> int:
         """Return the exit code of a hook. One that an earlier worker has started is awaited without its output."""
+        journal, container = self.journal(execution_id), self._container(execution_id)
         key = journal.noted(hook.name)
         if not key or self._outcome(key) == (False, None):
-            with self._engine.errors("preparing the command"):
+            with ExecLock(self._home, execution_id).starting(), self._engine.errors("preparing the command"):
                 key = self._engine.client().exec_create(
                     container,
                     list(hook.cmd),
@@ -198,25 +200,17 @@ class Hooks:
                     environment=list(hook.environment),
                     workdir=hook.working_directory or None,
                 )["Id"]
-            journal.note(hook.name, key)
-            journal.write(covers.hide(self._output(key, partial(watch.check, hook))))
+                journal.note(hook.name, key)
+                connection, begun = hijacked(
+                    self._engine, f"/exec/{key}/start", {"Detach": False, "Tty": False}
+                )
+            journal.write(covers.hide(_output(connection, begun, partial(watch.check, hook))))
         while (code := self._outcome(key)[1]) is None:
             watch.check(hook)
             if not self._runs(container):
                 return 0
             time.sleep(PAUSE_S)
         return code
-
-    def _output(self, key: str, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
-        connection, begun = hijacked(self._engine, f"/exec/{key}/start", {"Detach": False, "Tty": False})
-
-        def end() -> None:
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
-
-        pieces = ((time.time_ns(), stream, text) for stream, text in frames(chunks_of(connection, begun)))
-        with closing(connection):
-            yield from pumping(pieces, stopped, end)
 
     def _outcome(self, key: str) -> tuple[bool, int | None]:
         """Return whether a command runs, and its exit code once it has one."""
@@ -232,6 +226,16 @@ class Hooks:
 
     def _container(self, execution_id: str) -> str:
         return container_name(self._node_did, execution_id)
+
+
+def _output(connection: socket.socket, begun: bytes, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+    def end() -> None:
+        with suppress(OSError):
+            connection.shutdown(socket.SHUT_RDWR)
+
+    pieces = ((time.time_ns(), stream, text) for stream, text in frames(chunks_of(connection, begun)))
+    with closing(connection):
+        yield from pumping(pieces, stopped, end)
 
 
 def _not_run(hook: Hook, error: ExecutorError) -> HookFailed:

@@ -1,0 +1,60 @@
+"""Keeps the pause of a container apart from the start of a command in it.
+
+A pause also freezes a command that is half started. Docker then waits for that command with a lock which `unpause`
+needs, so the container stays frozen for ever. A health check each second makes that likely.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from docker.errors import NotFound
+
+from node.workers.locks import locked
+from workers.executors.docker.engine import Engine
+
+LOOK_S: Final = 0.02
+# The engine also lists commands that nobody will start, because their process was killed.
+START_MAX_S: Final = 10.0
+
+
+class ExecLock:
+    """The lock of one execution, which all processes of the node respect."""
+
+    def __init__(self, home: Path, execution_id: str) -> None:
+        self._path = home / "run" / "execs" / hashlib.sha256(execution_id.encode()).hexdigest()[:32]
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Let no pause begin. The block creates a command, and asks the engine to start it."""
+        with ExitStack() as stack:
+            with suppress(OSError):  # commands still run on a full disk, where no pause can write its mark
+                stack.enter_context(locked(self._path, shared=True))
+            yield
+
+    @contextmanager
+    def pausing(self, engine: Engine, container: str) -> Iterator[None]:
+        """Let no command start, and wait for those that are starting. The engine answers before it starts one."""
+        with locked(self._path):
+            until = time.monotonic() + START_MAX_S
+            for key in engine.client().inspect_container(container).get("ExecIDs") or ():
+                while _is_starting(engine, key) and time.monotonic() < until:
+                    time.sleep(LOOK_S)
+            yield
+
+    def remove(self) -> None:
+        """Delete the lock of an execution that has no container any more."""
+        self._path.unlink(missing_ok=True)
+
+
+def _is_starting(engine: Engine, key: str) -> bool:
+    try:
+        state = engine.client().exec_inspect(key)
+    except NotFound:
+        return False
+    return not state.get("Pid") and state.get("ExitCode") is None
