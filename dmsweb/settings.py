@@ -331,7 +331,10 @@ SPECTACULAR_SETTINGS = {
     "SERVE_INCLUDE_SCHEMA": False,
     "SWAGGER_UI_DIST": "SIDECAR",
     "SWAGGER_UI_FAVICON_HREF": "SIDECAR",
-    "SWAGGER_UI_SETTINGS": {"deepLinking": True, "docExpansion": "none", "defaultModelsExpandDepth": -1},
+    # JavaScript, because it names the plug-in of static/dms/api-reference.js.
+    "SWAGGER_UI_SETTINGS": """{
+        deepLinking: true, docExpansion: "none", defaultModelsExpandDepth: -1, plugins: [resolveOnlyParts],
+    }""",
     "REDOC_DIST": "SIDECAR",
     "POSTPROCESSING_HOOKS": [
         "dmsweb.api.schema.add_behaviors",

@@ -62,6 +62,8 @@ def test_the_reference_has_topics_and_sends_requests_with_the_session(window: Vi
     page.get_by_role("main").get_by_role("link", name="API reference").click()
     page.get_by_role("link", name="Your access").click()
     page.get_by_text("List the caller's valid API tokens").click()
+    # The example has members of a schema to which the answer's schema only refers.
+    expect(page.locator(".responses-table").first).to_contain_text('"ExpiresAt"')
     page.get_by_role("button", name="Try it out").click()
     page.get_by_role("button", name="Execute").click()
     expect(page.locator(".live-responses-table")).to_contain_text('"Tokens"')
