@@ -132,7 +132,7 @@ def accounts(viewer: Identity, month: Span, now: datetime, site: str = "") -> li
         account = found.setdefault(row.site, Account(row.site))
         account.statements.append(row)
         if row.standing in SIGNED:
-            (account.given if row.given else account.taken).add(row.seconds, money_in(row.totals))
+            (account.given if row.given else account.taken).add_rounded(row.seconds, money_in(row.totals))
             signed_until[row.site, row.given] = row.end
     later = (When(site=did, given=given, then=end) for (did, given), end in signed_until.items())
     period = so_far(month, now)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from decimal import ROUND_HALF_UP, Context, Decimal
 from enum import StrEnum
@@ -74,6 +74,12 @@ class Sum:
         for one in amounts:
             if one.amount:
                 self.amounts[one.currency] = EXACT.add(self.amounts.get(one.currency, Decimal(0)), one.amount)
+
+    def add_rounded(self, seconds: int, totals: Sequence[Money]) -> None:
+        """Count the totals of a statement. Less than a cent stays listed as 0.00, as it was before the signing."""
+        self.add(seconds, totals)
+        for one in totals:
+            self.amounts.setdefault(one.currency, Decimal(0))
 
     @property
     def exact(self) -> list[Money]:

@@ -71,6 +71,17 @@ def month(node, **asked):
     return cost_list(Call(node.identity, node, timezone.now()), CostsRequest(month="2027-03", **asked))
 
 
+def test_a_total_below_one_cent_reads_the_same_after_the_signing(lab, machine):
+    charged(lab.did, BEGIN, 7, "0.05").save()
+    machine.goes_to(2027, 4, 1, 1)
+    (before,) = month(lab.node).sites
+    lab.signs(lab.claim())
+    (after,) = month(lab.node).sites
+    assert (before.signed, after.signed) == (False, True)
+    assert after.given.wire() == {"Seconds": 7, "Amounts": [{"amount": "0.00", "currency": "EUR"}]}
+    assert (after.given, after.balance) == (before.given, before.balance)
+
+
 def test_both_sites_sign_the_month_after_its_end(lab, machine):
     charged(lab.did, BEGIN, 30 * DAY, "0.10").save()
     machine.goes_to(2027, 3, 31, 23, 59)
