@@ -107,6 +107,9 @@ def listens(address: str, port: int) -> bool:
 
 def test_two_nodes_land_on_two_other_sites_answer_and_leave_nothing(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
+    # A node opens its firewall only to sites that have answered it. Until then, work uses the private network.
+    two.greet(three)
+    three.greet(two)
     before = [held(site) for site in idle.sites]
     large = WEB | {"resources": {"cpu": {"cores": 0.6}, "ram": {"size": "64MiB"}, "disk": {"size": "100MiB"}}}
     tree = {

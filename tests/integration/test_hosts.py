@@ -337,8 +337,8 @@ def test_two_sites_keep_their_work_and_their_trust_and_agree_on_statements(site)
     other, first = site.bed.sites[1], site.hosts[0]
     site.lead(first)
     other.cli("capability", "--price", "500 EUR per core")
-    other.cli("peers", "ping", first.did)
-    first.cli("peers", "ping", other.did)
+    other.greet(first)
+    first.greet(other)
 
     def theirs_started(**node):
         answer = other.json("deploy", "-f", "-", "--wait", "--timeout", "120", "--yes", stdin=service(**node))

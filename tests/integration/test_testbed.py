@@ -51,11 +51,6 @@ def ping(site: BedSite, other: BedSite) -> tuple[int, dict[str, object]]:
     return done.returncode, json.loads(done.stdout)
 
 
-def answered(site: BedSite, other: BedSite) -> None:
-    """Wait until a site answers another one: a hello is given up after 3 s, which a busy machine may take."""
-    wait_for(lambda: ping(site, other)[0] == 0, what=f"{other.name}'s answer to {site.name}")
-
-
 def rtt_ms(site: BedSite, other: BedSite) -> float:
     """Return the shortest of three connections' times, from namespace to namespace."""
     script = (
@@ -126,12 +121,12 @@ def test_a_partition_is_felt_by_its_sides_alone_and_heals(testbed):
     code, answer = ping(one, two)
     assert (code, answer["Error"] != "") == (1, True)
     assert ping(three, one)[0] == 1
-    answered(two, three)
+    two.greet(three)
     assert httpx.get(f"{one.url}/livez", timeout=60, trust_env=False).status_code == 200
     assert testbed.cli("partition", "site3|site2")["cuts"] == [["site2", "site3"]]
-    answered(one, two)
+    one.greet(two)
     assert testbed.cli("heal")["cuts"] == []
-    answered(two, three)
+    two.greet(three)
 
 
 def test_a_slow_link_is_slow_both_ways_and_others_are_not(testbed):
@@ -201,7 +196,7 @@ def test_a_killed_site_finds_its_containers_again_and_a_killed_machine_starts_an
     assert three.within("python3", "-c", here).strip() == "here"
     assert ping(one, two)[0] == 1
     assert testbed.cli("start", "site2")["did"] == two.did
-    answered(one, two)
+    one.greet(two)
     wait_for(lambda: running(two) == ["sandbox", "web"], what="both allocations, adopted")
 
     testbed.cli("kill", "site2", "--machine")
@@ -211,7 +206,7 @@ def test_a_killed_site_finds_its_containers_again_and_a_killed_machine_starts_an
     testbed.cli("start", "site2")
     assert {item["name"]: item for item in testbed.cli("status")["sites"]}["site2"]["engine"]
     assert two.document["did"] == two.did
-    answered(one, two)
+    one.greet(two)
     two.cli("shutdown", deployment, check=False)
 
 

@@ -79,7 +79,7 @@ def test_an_answer_knows_the_address_from_which_it_came(bed):
     def sources():
         found = []
         for site, other in ((two, one), (one, two)):
-            site.cli("peers", "ping", other.did)
+            site.greet(other)
             with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as rows:
                 found += rows.execute("SELECT answered_from FROM node_peer WHERE did = ?", [other.did])
         return found

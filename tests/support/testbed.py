@@ -62,6 +62,13 @@ class BedSite(Site):
         assert done.returncode == 0, done.stderr
         return done.stdout
 
+    def greet(self, other: BedSite) -> None:
+        """Say hello until the other site answers: a hello is given up after 3 s, which a busy machine may take."""
+        wait_for(
+            lambda: not self.ask("/dms/node/peers/ping", Host=other.did).get("Error"),
+            what=f"{other.name}'s answer to {self.name}",
+        )
+
 
 @dataclass
 class Bed:
@@ -114,8 +121,8 @@ class Bed:
         replace(loaded(self.folder), older=len(self.sites) - self.sites.index(site) - 1).save()
         self.cli("start", site.name)
         for other in (one for one in self.sites if one is not site):
-            site.cli("peers", "ping", other.did)
-            other.cli("peers", "ping", site.did)
+            site.greet(other)
+            other.greet(site)
             wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
 
     def readdress(self, site: BedSite) -> None:
