@@ -17,11 +17,11 @@ from tests.support.testbed import Bed, BedSite
 pytestmark = pytest.mark.timeout(3600)
 COUNT = int(os.environ.get("DMS_ARRAY_TASKS", "200"))
 INFO = "/dms/node/deployment/info/array"
-# Each run draws a mark, so a log and a result of two different runs cannot pass for one. The second nine tasks fill
-# all three sites for long enough to kill one.
+# Each run draws a mark, so a log and a result of two different runs cannot pass for one. Nine slow tasks fill all three
+# sites. So each site finishes some of the first nine, and the second nine leave time to kill one.
 SCRIPT = """
 echo "$(cat word) $DMS_ARRAY_INDEX $(cat /proc/sys/kernel/random/uuid)" | tee out
-if [ "$DMS_ARRAY_INDEX" -ge 9 ] && [ "$DMS_ARRAY_INDEX" -lt 18 ]; then sleep 45; fi
+if [ "$DMS_ARRAY_INDEX" -lt 18 ]; then sleep 45; fi
 """
 
 
@@ -38,10 +38,12 @@ def test_every_index_has_its_result_once_although_a_site_dies(idle: Bed, tmp_pat
     home.cli("run", *options, *files, "dms.local/base:1", "--", "sh", "-c", SCRIPT)
 
     def busy() -> bool:
+        if not any(one["Machine"] == dying.name for one in tasks(home, "done")):
+            return False
         there = [one for one in tasks(home, "running") if one["Machine"] == dying.name and one["Index"] >= 9]
         return any(home.read(f"/deployments/{one['Deployment']}/")["status"] == "Running" for one in there)
 
-    wait_for(busy, what="tasks on the site that is to die", timeout_s=300, every_s=0.3)
+    wait_for(busy, what="a result and a task on the site that is to die", timeout_s=300, every_s=0.3)
     idle.cli("kill", dying.name, "--machine")
     into = tmp_path / "back"
     ended = home.json("array", "wait", "wide", "--into", str(into), timeout_s=3000)
