@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,11 +18,14 @@ SHARED = ("work/volumes/", "work/process/")
 def open_to_others(site: Site) -> set[str]:
     """Return what others may do anything with, but for what is inside volumes and sandboxes."""
     found = set()
-    for path in (site.home, *site.home.rglob("*")):
+    # The site runs, so its lock files come and go meanwhile.
+    below = [Path(folder, one) for folder, folders, files in os.walk(site.home) for one in folders + files]
+    for path in (site.home, *below):
         name = str(path.relative_to(site.home))
         inside = name.startswith(SHARED) and name.count("/") > 2
-        if not inside and not path.is_symlink() and path.stat().st_mode & 0o077:
-            found.add(name)
+        with suppress(FileNotFoundError):
+            if not inside and not path.is_symlink() and path.stat().st_mode & 0o077:
+                found.add(name)
     return found
 
 
