@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import tracemalloc
+from contextlib import contextmanager, nullcontext
 from datetime import timedelta
 
 import pytest
@@ -219,28 +220,55 @@ def test_a_deployer_sees_only_the_signed_contracts_under_which_they_could_deploy
     assert found == [200, 404]
 
 
+@contextmanager
+def measured(costs):
+    """Append the number of the block's queries and the peak of its memory."""
+    tracemalloc.start()
+    try:
+        with CaptureQueriesContext(connection) as queries:
+            yield
+        costs.append((len(queries), tracemalloc.get_traced_memory()[1]))
+    finally:
+        tracemalloc.stop()
+
+
+def charge_a_sweep(site, begin, count):
+    """Store a cent for each of so many jobs of seven people. `bulk_create` is slow for 100,000."""
+    first = charged(site.did, begin, 36)
+    fields = [field for field in Charge._meta.concrete_fields if not field.primary_key]
+    same = {field.column: field.get_db_prep_save(field.pre_save(first, True), connection) for field in fields}
+    rows = (
+        same
+        | {"subject": f"{n:064x}", "name": f"sweep-{n}", "person": f"{n % 7:016}"}
+        | {"start": first.start + n, "end": first.end + n}
+        for n in range(count)
+    )
+    columns = ", ".join(map(connection.ops.quote_name, same))
+    values = ", ".join(f"%({column})s" for column in same)
+    with connection.cursor() as cursor:
+        cursor.executemany(f"INSERT INTO {Charge._meta.db_table} ({columns}) VALUES ({values})", rows)
+
+
+@pytest.mark.parametrize("form", ["statement", "page", "csv"])
 @pytest.mark.parametrize("many", [2_000, pytest.param(100_000, marks=pytest.mark.long)])
-def test_a_month_of_many_allocations_needs_the_queries_of_100_and_little_memory(people, lab, many):
-    browser, found = people.client("alice"), {}
+def test_a_month_of_many_allocations_needs_the_queries_of_100_and_little_memory(people, lab, many, form):
+    browser, costs = people.client("alice"), []
     begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
     for count in (100, many):
         Peer.objects.all().delete()
         site = Partner(people.node)
-        rows = (
-            charged(site.did, begin + timedelta(seconds=n), 36, name=f"sweep-{n}", person=f"{n % 7:016}")
-            for n in range(count)
-        )
-        Charge.objects.bulk_create(rows, batch_size=5_000)
-        asked = {"month": f"{begin:%Y-%m}", "site": site.did, "by": "deployment"}
+        charge_a_sweep(site, begin, count)
+        asked = {"month": f"{begin:%Y-%m}", "site": site.did, "by": "deployment", "as": form}
         browser.get("/costs/")
-        tracemalloc.start()
-        with CaptureQueriesContext(connection) as queries:
+        with measured(costs) if form == "statement" else nullcontext():
             row = site.signs(site.claim())
-            page, table = browser.get("/costs/", asked), browser.get("/costs/", asked | {"as": "csv"})
-        found[count] = len(queries), tracemalloc.get_traced_memory()[1]
-        tracemalloc.stop()
         assert row.totals[0]["amount"] == f"{count // 100}.00"
-        assert page.context["page"].paginator.count == saved(table).count("sweep-") == count
+        if form != "statement":
+            with measured(costs):
+                answer = browser.get("/costs/", asked)
+            shown = saved(answer).count("sweep-") if form == "csv" else answer.context["page"].paginator.count
+            assert shown == count
     assert (row.paper.statement.grouping, len(row.paper.statement.lines)) == ("person", 7)
-    assert found[many][0] == found[100][0]
-    assert found[many][1] < 5 << 20, found
+    (queries_of_100, _), (queries, peak_bytes) = costs
+    assert queries == queries_of_100
+    assert peak_bytes < 5 << 20
