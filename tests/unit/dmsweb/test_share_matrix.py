@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -43,6 +43,8 @@ TEAM = "lab/team"
 RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "left", "disabled")
 # Members of requests that can name the things of the scene.
 NAMING = {"ID", "EnsembleID", "AllocName", "ExecutionID", "Deployment", "Name"}
+# Each route is tried in each relation, so several of pytest's processes share these requests.
+SHARDS = 4
 
 
 @dataclass(frozen=True)
@@ -205,9 +207,15 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
     return Things(people)
 
 
-@pytest.mark.parametrize("probes_of", [behavior_probes, pytest.param(route_probes, marks=pytest.mark.long)])
-def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Callable[..., Any]) -> None:
-    assert against_the_lines(things, probes_of(things)) == {}, "say in SHARED who may"
+def test_each_relation_reaches_the_behaviors_that_their_lines_say(things: Things) -> None:
+    assert against_the_lines(things, behavior_probes(things)) == {}, "say in SHARED who may"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shard", range(SHARDS))
+def test_each_relation_reaches_the_routes_that_their_lines_say(things: Things, shard: int) -> None:
+    probes = dict(sorted(route_probes(things).items())[shard::SHARDS])
+    assert against_the_lines(things, probes) == {}, "say in SHARED who may"
 
 
 def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[str]]:
