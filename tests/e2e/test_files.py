@@ -71,6 +71,20 @@ def test_a_folder_goes_there_and_back_unchanged(site: Site, deployment: str, tmp
     assert any(entry["request"].get("Command") == "download /tmp/work" for entry in told)
 
 
+@pytest.mark.parametrize("folder", ["/tmp", "/data"])
+def test_an_upload_knows_what_was_just_written_and_deleted(site: Site, tmp_path: Path, folder: str) -> None:
+    stays = "trap exit TERM; while :; do sleep 0.2; done"
+    made = deploy(site, ensemble(stays, disk="16MiB", volumes=["tight:/data"]))
+    reached(site, made, "Running")
+    (file := tmp_path / "file").write_bytes(os.urandom(10 << 20))
+    for _ in range(2):  # the periodic measurement may help one round by chance
+        first, second = (cp(site, str(file), f"{made}:{folder}/{name}") for name in ("first", "second"))
+        assert first.returncode == 0, first.stderr
+        assert b"does not fit" in second.stderr
+        site.cli("exec", made, "--", "rm", f"{folder}/first")
+    shut_down(site, made)
+
+
 def test_results_can_be_copied_after_the_end(site: Site, tmp_path: Path) -> None:
     words = "mkdir -p /work/out/empty; echo learned > /work/out/model; exit 3"
     made = deploy(site, ensemble(words, kind="task", results=["/work/out"]), Name="ended")

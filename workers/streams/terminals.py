@@ -30,6 +30,7 @@ from workers.storage.files.held import Packing
 from workers.storage.files.results import results_of
 from workers.storage.transfer.here import end_in
 from workers.storage.volume.folders import folder_of, set_aside
+from workers.storage.volume.services import SIZES, written_by
 from workers.streams.node import elsewhere
 from workers.streams.remote_terminal import open_remote
 
@@ -50,6 +51,7 @@ class AllocationTerminals:
                 return open_remote(allocation, command)
             executor, execution_id = execution_here(allocation)
             if command.files in ("unpack", "sftp"):
+                SIZES.refresh(written_by(allocation))
                 command = replace(command, room=room_in(allocation))
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
@@ -72,6 +74,7 @@ class AllocationTerminals:
             volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
         if command.files == "unpack":
+            SIZES.refresh([volume])
             command = replace(command, room=room_of(volume, folder))
         try:
             return (

@@ -11,6 +11,9 @@ from deployments.models import Allocation
 from deployments.storage.volume.room import rooms_on
 from node.machine.rules.quantities import show_bytes
 from node.models import Volume
+from node.volume.services import charges_on
+from workers.executors.base import ExecutorError
+from workers.runner.request import executor_of
 from workers.storage.browse.unpacker import Room
 from workers.storage.volume.limits import most_of
 
@@ -18,12 +21,21 @@ RAISE: Final = "delete files, or deploy it again with a larger resources.disk.si
 
 
 def room_in(allocation: Allocation) -> Room:
-    """Return how many bytes an allocation may still write, by its disk limit and its last measured use."""
-    allocation = Allocation.objects.select_related("node").get(pk=allocation.pk)  # with its long column
-    most = most_of(allocation).disk_bytes
-    sample = allocation.samples.filter(attempt=allocation.attempt).order_by("-at").first()
-    left = max(0, most - ((sample.disk_used_bytes or 0) if sample else 0))
+    """Return how many bytes an allocation may still write within its disk limit."""
+    # The caller's row lacks the long column.
+    allocation = Allocation.objects.select_related("node__identity").get(pk=allocation.pk)
+    left = max(0, most_of(allocation).disk_bytes - _used_bytes(allocation))
     return left, f"the disk limit of {allocation} leaves room for {show_bytes(left)}; {RAISE}"
+
+
+def _used_bytes(allocation: Allocation) -> int:
+    """Measure the allocation's own disk now, because its last sample may be older than the previous upload."""
+    try:
+        own = executor_of(allocation).disk_used_bytes(allocation.execution_id)
+    except ExecutorError:  # a volume takes files also while the engine is down
+        sample = allocation.samples.filter(attempt=allocation.attempt).order_by("-at").first()
+        return (sample.disk_used_bytes or 0) if sample else 0
+    return own + charges_on(allocation.node).get(allocation.pk, 0)
 
 
 def room_of(volume: Volume, folder: Path) -> Room:

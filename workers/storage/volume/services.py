@@ -103,6 +103,12 @@ class Sizes:
         volume_measured(row.pk, used, now, written=self._written_since(row))
         return True
 
+    def refresh(self, rows: Iterable[Volume]) -> None:
+        """Measure volumes before an upload, in any process. One that is slow to measure keeps its last size."""
+        for row in rows:
+            if len(row.charges) < 2:  # only the worker knows which of several allocations has written
+                self.measure(row, within_s=NUMBERS.volume_walk_s)
+
     def make_way(self, allocation: Allocation) -> None:
         """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
         volumes_set_aside(
@@ -132,7 +138,7 @@ class Sizes:
 
     def end(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
-        for row in _charged(allocation.node, [allocation.pk]) if allocation.declared.volumes else ():
+        for row in written_by(allocation) if allocation.declared.volumes else ():
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 # The next allocation that mounts the volume must not be charged for this growth.
                 Volume.objects.filter(pk=row.pk).update(measured_at=None)
@@ -243,10 +249,10 @@ def _owned(allocation: Allocation, mounts: Iterable[Mount]) -> list[Mount]:
     return [mount for mount in mounts if mount.source.parent.parent == below]
 
 
-def _charged(node: Node, allocation_ids: Iterable[str]) -> list[Volume]:
-    ids = set(allocation_ids)
-    busy = Volume.objects.select_related("node__identity").filter(node=node).exclude(charges={})
-    return [row for row in busy if ids & row.charges.keys()]
+def written_by(allocation: Allocation) -> list[Volume]:
+    """Return the volumes whose growth is charged to the allocation."""
+    busy = Volume.objects.select_related("node__identity").filter(node=allocation.node).exclude(charges={})
+    return [row for row in busy if allocation.pk in row.charges]
 
 
 def _settle_ended(node: Node) -> None:
