@@ -131,7 +131,7 @@ def test_a_browser_shows_uploads_and_deletes(
     page.get_by_role("link", name="dot.gif", exact=True).click()
     expect(page.get_by_role("img", name="dot.gif")).to_have_js_property("naturalWidth", 1)
     # The same files by way of the volume.
-    (volume,) = site.read("/volumes/")["items"]
+    (volume,) = (one for one in site.read("/volumes/")["items"] if one["name"] == "kept")
     page = window.open(f"/volumes/{volume['id']}/")
     page.get_by_role("link", name="Files", exact=True).click()
     (tmp_path / "up load").write_bytes(b"x" * 700_000)
