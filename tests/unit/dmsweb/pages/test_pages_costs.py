@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import secrets
 import tracemalloc
 from contextlib import contextmanager, nullcontext
 from datetime import timedelta
@@ -234,19 +235,25 @@ def measured(costs):
 
 def charge_a_sweep(site, begin, count):
     """Store a cent for each of so many jobs of seven people. `bulk_create` is slow for 100,000."""
-    first = charged(site.did, begin, 36)
-    fields = [field for field in Charge._meta.concrete_fields if not field.primary_key]
-    same = {field.column: field.get_db_prep_save(field.pre_save(first, True), connection) for field in fields}
-    rows = (
-        same
-        | {"subject": f"{n:064x}", "name": f"sweep-{n}", "person": f"{n % 7:016}"}
-        | {"start": first.start + n, "end": first.end + n}
-        for n in range(count)
-    )
-    columns = ", ".join(map(connection.ops.quote_name, same))
-    values = ", ".join(f"%({column})s" for column in same)
+    first = charged(site.did, begin, 36, subject=secrets.token_hex(29))
+    first.save()
+    columns = [f'"{field.column}"' for field in Charge._meta.concrete_fields if not field.primary_key]
+    differing = {
+        '"subject"': "subject || n",
+        '"name"': "'sweep-' || n",
+        '"person"': "'000000000000000' || (n %% 7)",
+        '"start"': '"start" + n',
+        '"end"': '"end" + n',
+    }
+    values, table = ", ".join(differing.get(one, one) for one in columns), Charge._meta.db_table
     with connection.cursor() as cursor:
-        cursor.executemany(f"INSERT INTO {Charge._meta.db_table} ({columns}) VALUES ({values})", rows)
+        cursor.execute(
+            f"INSERT INTO {table} ({', '.join(columns)})"
+            " WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < %s)"
+            f" SELECT {values} FROM {table}, numbers WHERE id = %s",
+            [count, first.pk],
+        )
+    first.delete()
 
 
 @pytest.mark.parametrize("form", ["statement", "page", "csv"])
