@@ -13,6 +13,7 @@ from deployments.models import Deployment
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from dmsweb.middleware import POLICY
+from tests.support.random_words import without_random_words
 from tests.unit.dmsweb.conftest import People
 from tests.unit.dmsweb.generated import content_of, rows_of_every_kind, sealed
 
@@ -83,9 +84,15 @@ def test_no_form_or_refusal_of_a_filter_names_the_rows_of_others(people: People)
     for address in charlie.get("/api/v1/").json().values():
         for query in ("", "?deployment=x&allocation=x&request=x&request__deployment=x"):
             page = charlie.get(address + query, headers=BROWSER).text
-            assert hidden[:8] not in page and "bob" not in page, address + query
+            assert hidden[:8] not in page and "bob" not in without_random_words(page), address + query
     known, unknown = (charlie.get("/api/v1/events/", {"deployment": key}) for key in (hidden, "x"))
     assert known.json() == unknown.json() == {"items": [], "total": 0, "next": None}
+
+
+def test_a_search_of_a_page_skips_its_csrf_token(people: People) -> None:
+    page = people.client("charlie").get("/api/v1/behaviors/", headers=BROWSER)
+    token = str(page.context["csrf_token"])
+    assert token in page.text and token not in without_random_words(page.text)
 
 
 def test_a_page_has_the_forms_whose_capabilities_the_viewer_holds(people: People) -> None:

@@ -25,6 +25,7 @@ from dmsweb.cli.cost.contract import contract
 from dmsweb.cli.cost.statement import statement
 from node.actors.invocation import invoke
 from node.models import Notice, Peer
+from tests.support.random_words import without_random_words
 from tests.unit.deployments.billing.cost.books import HOUR, Partner, charged
 
 pytestmark = pytest.mark.django_db
@@ -160,7 +161,7 @@ def test_a_budget_is_set_on_the_page_and_seen_by_its_person(people, lab, dms):
     assert "75 %" in dms(budget, "set", "alice", "1", "USD")
     for url in ("/costs/", "/costs/budgets/"):
         text = people.client("bob").get(url).text
-        assert "3.00 EUR of 4.00 EUR · 75 %" in text and "USD" not in text
+        assert "3.00 EUR of 4.00 EUR · 75 %" in text and "USD" not in without_random_words(text)
     dms(budget, "remove", "bob")
     assert Budget.objects.get().identity.name == "alice"
 

@@ -14,6 +14,7 @@ from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.random_words import without_random_words
 from tests.unit.deployments.world import allocation, ensemble, submit
 
 pytestmark = pytest.mark.django_db
@@ -47,7 +48,7 @@ def test_bid_and_plan_name_the_same_sum_and_pages_none_for_own_machines(people):
     assert SUM not in browser.get(f"/deployments/{deployment.pk}/").content.decode()
     assert browser.get(f"/api/v1/deployments/{deployment.pk}/").json()["price"] == plan["price"]
     form = {"source": json.dumps(TREE)}
-    assert "EUR" not in browser.post("/deployments/new/", form | {"plan": "1"}).content.decode()
+    assert "EUR" not in without_random_words(browser.post("/deployments/new/", form | {"plan": "1"}).text)
     assert "No charge" in browser.post("/deployments/new/summary/", form).content.decode()
 
 

@@ -13,6 +13,7 @@ from deployments.models import Part
 from deployments.spec.ensemble import parse
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
+from tests.support.random_words import without_random_words
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
@@ -100,7 +101,7 @@ def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) ->
     def review() -> str:
         return Pages(scene).post("change/", source=text(shop(service(cores=0.5))), base=1).content.decode()
 
-    assert "EUR" not in review()
+    assert "EUR" not in without_random_words(review())
     lent = world.make_node()
     Node.objects.filter(pk=lent.pk).update(site="did:key:zother")
     Part.objects.create(deployment=scene.row, site="did:key:zother", epoch=1)
