@@ -236,7 +236,7 @@ def measured(costs):
 
 def charge_a_sweep(site, begin, count):
     """Store a cent for each of so many jobs of seven people. `bulk_create` is slow for 100,000."""
-    # The column holds 64 characters: 58 here leave room for the six digits of `n`.
+    # The id of a deployment has 64 characters: these 58, and up to six digits of `n`.
     first = charged(site.did, begin, 36, subject=secrets.token_hex(29))
     first.save()
     columns = [f'"{field.column}"' for field in Charge._meta.concrete_fields if not field.primary_key]
