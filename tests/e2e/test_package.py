@@ -123,7 +123,9 @@ def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_pa
     processes = [subprocess.Popen([*python, *command], **place) for command in commands]
     try:
         ping = [*python, "celery", "-A", "dmsweb", "inspect", "ping"]
-        wait_for(lambda: subprocess.run(ping, **place).returncode == 0, what="the worker")
+        # Each ping is a Python process that slows the worker's start, and none can succeed before Redis listens.
+        redis = installed.folder / "stock" / "run" / "redis.sock"
+        wait_for(lambda: redis.exists() and subprocess.run(ping, **place).returncode == 0, what="the worker")
         with httpx.Client(transport=httpx.HTTPTransport(retries=7), trust_env=False, timeout=60) as client:
             assert "/static/" in client.get(f"http://127.0.0.1:{port}/login/").raise_for_status().text
     finally:
