@@ -16,6 +16,7 @@ import httpx
 import pytest
 from packaging.requirements import Requirement
 
+from dmsweb.home import Home
 from dmsweb.manual.contents import attachments, chapters, sources
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
@@ -124,7 +125,7 @@ def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_pa
     try:
         ping = [*python, "celery", "-A", "dmsweb", "inspect", "ping"]
         # Each ping is a Python process that slows the worker's start, and none can succeed before Redis listens.
-        redis = installed.folder / "stock" / "run" / "redis.sock"
+        redis = Home(installed.folder / "stock").socket("redis.sock")
         wait_for(lambda: redis.exists() and subprocess.run(ping, **place).returncode == 0, what="the worker")
         with httpx.Client(transport=httpx.HTTPTransport(retries=7), trust_env=False, timeout=60) as client:
             assert "/static/" in client.get(f"http://127.0.0.1:{port}/login/").raise_for_status().text
