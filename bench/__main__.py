@@ -36,7 +36,7 @@ def engine() -> Iterator[None]:
     The import must come after that of the bench: some benches set numbers of the product in the environment, which the
     product reads once.
     """
-    from dmsweb.launch.testing.engine import docker_engine
+    from tests.launcher.engine import docker_engine
 
     with tempfile.TemporaryDirectory(prefix="dms-engine-") as folder, docker_engine(Path(folder)):
         yield

@@ -116,7 +116,7 @@ MIDDLEWARE = [
     "dmsweb.middleware.RefusedMiddleware",
     "dmsweb.accounts.password.middleware.BusyMiddleware",
 ]
-TEST_RUNNER = "dmsweb.launch.testing.runner.Runner"
+TEST_RUNNER = "tests.launcher.runner.Runner"
 ROOT_URLCONF = "dmsweb.urls"
 ASGI_APPLICATION = "dmsweb.asgi.application"
 TEMPLATES = [

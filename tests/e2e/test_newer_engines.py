@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dmsweb.launch.testing.newer.running import newer_engine
 from tests.e2e.browser import chromium, log_in, visitor
 from tests.e2e.working import IMAGE, onboard_when_free
+from tests.launcher.newer.running import newer_engine
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from docker import APIClient, DockerClient
 
-from dmsweb.launch.testing.newer.running import NewerEngine, newer_engine
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig
+from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.require import require
 from workers.images import base
 from workers.images.access import OWNER

@@ -12,9 +12,9 @@ import pytest
 from docker import DockerClient
 
 from dmsweb.launch.doctor.containers import engine_socket
-from dmsweb.launch.testing.newer.running import ENGINE_VARIABLE
 from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
+from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import traits, unless_podman
 from tests.support.nvidia import UUIDS, emulated
 from tests.support.require import require

@@ -11,11 +11,11 @@ from pathlib import Path
 import docker
 import pytest
 
-from dmsweb.launch.testing.newer.running import NewerEngine, newer_engine
 from dmsweb.testbed.shell import run
 from node.firewall.rules.egress import Opening
 from tests.integration.docker_rig import Rig
 from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, dialling
+from tests.launcher.newer.running import NewerEngine, newer_engine
 from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
 from tests.support.world import world

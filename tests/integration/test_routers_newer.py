@@ -10,9 +10,9 @@ from types import SimpleNamespace
 import docker
 import pytest
 
-from dmsweb.launch.testing.newer.running import newer_engine
 from dmsweb.testbed.shell import run
 from tests.integration.test_memberships import SUBNET, Node, linked, told
+from tests.launcher.newer.running import newer_engine
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.routers import echoed, fetched, mesh

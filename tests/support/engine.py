@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from dmsweb.launch.testing.newer.running import ENGINE_VARIABLE, PODMAN
 from node.machine.rules.engines import Traits
+from tests.launcher.newer.running import ENGINE_VARIABLE, PODMAN
 from tests.support.require import require
 
 if TYPE_CHECKING:

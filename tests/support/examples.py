@@ -1,19 +1,35 @@
-"""How many examples a property test tries: all of them in `.ci/release`, a fifth in `./dms test`."""
+"""How many examples property tests try, and how long random searches run. The launcher sets both variables."""
 
 from __future__ import annotations
 
 import os
+from typing import Literal
 
-from dmsweb.launch.testing.run import LONG_VARIABLE
-
-PART = 5
+Effort = Literal["release", "soak"]
+EFFORT_VARIABLE = "DMS_TEST_EFFORT"
+SEED_VARIABLE = "DMS_TEST_SEED"
 
 
 def tries_all() -> bool:
-    """Say whether this is a part of `.ci/release`, or `./dms test --long`."""
-    return bool(os.environ.get(LONG_VARIABLE))
+    """Say whether this is a release run or a soak."""
+    return bool(os.environ.get(EFFORT_VARIABLE))
+
+
+def is_soak() -> bool:
+    """Say whether random searches run at their full length."""
+    return os.environ.get(EFFORT_VARIABLE) == "soak"
 
 
 def examples(count: int) -> int:
-    """Return `count` if this run tries all, else a fifth of it."""
-    return count if tries_all() else max(1, count // PART)
+    """Return the number of examples of a property test: `count` in a release run or a soak, else a fifth of it."""
+    return count if tries_all() else max(1, count // 5)
+
+
+def search_length(full: int) -> int:
+    """Return the length of a random search: `full` in a soak, else a tenth of it."""
+    return full if is_soak() else max(1, full // 10)
+
+
+def search_seed() -> int:
+    """Return the seed of this run. It is 0 outside release runs and soaks, so that no change fails by chance."""
+    return int(os.environ.get(SEED_VARIABLE) or 0)

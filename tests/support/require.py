@@ -68,7 +68,7 @@ def _file(path: str, *, package: str) -> Callable[[], str]:
 
 def _conda_forge(name: str) -> Callable[[], str]:
     def check() -> str:
-        from dmsweb.launch.testing.packages import CONDA_FORGE
+        from tests.launcher.packages import CONDA_FORGE
 
         if not (found := CONDA_FORGE / "bin" / name).exists():
             raise Missing(f"{found} does not exist (./dms test installs it with micromamba)")
@@ -102,7 +102,7 @@ def _newer_engine(name: str) -> Callable[[], str]:
 
     def check() -> str:
         from capabilities.rules.refusal import Refusal
-        from dmsweb.launch.testing.newer.programs import install
+        from tests.launcher.newer.programs import install
 
         _root()
         try:

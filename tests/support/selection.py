@@ -8,7 +8,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS, UNIT, parts
+from tests.launcher.parts import GUARDS, QUICK, TESTS, UNIT, parts
 from tests.support import times
 from tests.support.examples import examples, tries_all
 from tests.support.progress import Progress

@@ -17,7 +17,7 @@ from types import FrameType
 
 import pytest
 
-from dmsweb.launch.testing.parts import TESTS
+from tests.launcher.parts import TESTS
 
 TABLE = TESTS / "times.csv"
 COLUMNS = ("run", "module", "seconds", "waits for")

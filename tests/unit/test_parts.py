@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS, UNIT, Parts, Suite, parts
+from tests.launcher.parts import GUARDS, QUICK, TESTS, UNIT, Parts, Suite, parts
 
 MODULES = sorted(
     str(path.relative_to(TESTS)) for path in TESTS.rglob("test_*.py") if "node_modules" not in path.parts

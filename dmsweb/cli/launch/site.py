@@ -289,9 +289,9 @@ def test(
     arguments: tuple[str, ...],
 ) -> None:
     """Run pytest and exit with its exit code."""
-    from dmsweb.launch.testing.parts import parts
-    from dmsweb.launch.testing.release import run_parts
-    from dmsweb.launch.testing.run import databases, run_tests, set_up
+    from tests.launcher.parts import parts
+    from tests.launcher.release import run_parts
+    from tests.launcher.run import databases, run_tests, set_up
 
     _checkout_only()
     chosen = parts().named(names)

@@ -9,11 +9,11 @@ from django.utils import timezone
 
 from capabilities import selectors
 from capabilities.key import custody
-from dmsweb.launch.testing.runner import Runner
 from dmsweb.setup import checks
 from dmsweb.setup.prepare import prepare
 from dmsweb.setup.web import WebProcess
 from node.models import Node
+from tests.launcher.runner import Runner
 
 with_tables = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
 

@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.environment import say
-from dmsweb.launch.testing.parts import Suite
-from dmsweb.launch.testing.run import processes_for, run_tests
+from tests.launcher.parts import Suite
+from tests.launcher.run import processes_for, run_tests
 
 ROW = "{:<14}{:>8}{:>8}{:>9}{:>9}  {}"
 

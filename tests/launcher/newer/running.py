@@ -24,7 +24,7 @@ from docker.errors import DockerException
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.processes.logs import last_line
-from dmsweb.launch.testing.newer.programs import CONDA_FORGE, DEBIAN, install
+from tests.launcher.newer.programs import CONDA_FORGE, DEBIAN, install
 
 DOCKER, PODMAN = "docker-28", "podman"
 # Tests read from it which engine DOCKER_HOST names.

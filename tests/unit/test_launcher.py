@@ -11,10 +11,10 @@ import pytest
 from _pytest.assertion import rewrite
 
 from dmsweb.launch.doctor.check import Check
-from dmsweb.launch.testing import engine, packages, run, wording
-from dmsweb.launch.testing.parts import Suite
-from dmsweb.launch.testing.release import run_parts
-from dmsweb.launch.testing.run import command, databases
+from tests.launcher import engine, packages, run, wording
+from tests.launcher.parts import Suite
+from tests.launcher.release import run_parts
+from tests.launcher.run import command, databases
 from tests.support import compiling
 
 

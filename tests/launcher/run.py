@@ -18,15 +18,15 @@ from capabilities.rules.product import ROOT
 from dmsweb.launch.assets import assets
 from dmsweb.launch.environment import ensure, say
 from dmsweb.launch.optional import network_ensure
-from dmsweb.launch.testing import packages
-from dmsweb.launch.testing.engine import docker_engine
-from dmsweb.launch.testing.newer.running import newer_engine
-from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS
+from tests.launcher import packages
+from tests.launcher.engine import docker_engine
+from tests.launcher.newer.running import newer_engine
+from tests.launcher.parts import GUARDS, QUICK, TESTS
 
 WORKERS_MAX = 4
 NOTHING_TO_RUN = 5
 # Tests read from it whether to try all examples (`tests.support.examples`).
-LONG_VARIABLE = "DMS_TEST_LONG"
+LONG_VARIABLE = "DMS_TEST_EFFORT"
 
 
 def databases(wanted: str) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ def run_tests(
     property tests try all their examples. `engine`: the newer container engine to use instead of the machine's.
     """
     if long:
-        os.environ[LONG_VARIABLE] = "1"
+        os.environ[LONG_VARIABLE] = "release"
     # A shell starts a background job with SIGINT ignored. Its children inherit that, and tests press Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="dms-tests-"))

@@ -15,7 +15,7 @@ from django.test.runner import DiscoverRunner
 
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.launch.assets import assets_try
-from dmsweb.launch.testing.run import run_tests
+from tests.launcher.run import run_tests
 
 NEEDED = ("pytest", "pytest_django", "xdist", "hypothesis", "playwright")
 
