@@ -9,14 +9,15 @@ RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev \
  && python3 -m venv /opt/dmsweb
 WORKDIR /source
-COPY requirements.txt requirements-p2p.txt ./
+COPY requirements.txt ./
+COPY requirements/p2p.txt requirements/
 RUN pip install --require-hashes --no-deps -r requirements.txt \
- && pip install --require-hashes --no-deps -r requirements-p2p.txt
+ && pip install --require-hashes --no-deps -r requirements/p2p.txt
 
 # The product with its collected static files, apart from the packages: a change of the code repeats only this.
 FROM packages AS product
-COPY requirements-build.txt requirements-node.txt ./
-RUN pip install --require-hashes --no-deps -r requirements-build.txt -r requirements-node.txt
+COPY requirements/build.txt requirements/node.txt requirements/
+RUN pip install --require-hashes --no-deps -r requirements/build.txt -r requirements/node.txt
 COPY . .
 RUN pip install --no-deps --no-build-isolation --root /product .
 

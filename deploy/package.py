@@ -54,16 +54,16 @@ def locked(file: Path) -> list[str]:
 
 
 class Dependencies(MetadataHookInterface):
-    """Takes the dependencies from requirements.in, and the extras from the other lists and the lock files."""
+    """Takes the dependencies from requirements/base.in, and the extras from the other lists and the lock files."""
 
     def update(self, metadata: dict[str, Any]) -> None:
         """Complete the metadata of the package."""
         root = Path(self.root)
-        metadata["dependencies"] = requirements(root / "requirements.in")
+        metadata["dependencies"] = requirements(root / "requirements/base.in")
         metadata["optional-dependencies"] = {
-            "p2p": requirements(root / "requirements-p2p.in"),
+            "p2p": requirements(root / "requirements/p2p.in"),
             "locked": locked(root / "requirements.txt"),
-            "locked-p2p": [*locked(root / "requirements.txt"), *locked(root / "requirements-p2p.txt")],
+            "locked-p2p": [*locked(root / "requirements.txt"), *locked(root / "requirements/p2p.txt")],
         }
 
 

@@ -59,7 +59,7 @@ def place(checkout: Path) -> Path:
 def ensure(folder: Path, checkout: Path, lock: str) -> bool:
     """Bring the environment up to date with one lock file; return False if it already was."""
     requirements = checkout / lock
-    stamp = folder / f".dms-{Path(lock).stem}"
+    stamp = folder / f".dms-{lock.removesuffix('.txt').replace('/', '-')}"
     if _fresh(folder, stamp, _stamp(checkout, requirements)):
         return False
     try:
@@ -167,7 +167,7 @@ def _clear(folder: Path) -> None:
 
 def _install(folder: Path, checkout: Path, requirements: Path) -> None:
     count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
-    say(f"installing {count} locked packages from {requirements.name}")
+    say(f"installing {count} locked packages from {requirements.relative_to(checkout)}")
     python = folder / "bin" / "python"
     if not installer.install(python, checkout, requirements, ending_together()):
         _install_with_pip(python, requirements, count)

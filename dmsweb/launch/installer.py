@@ -15,7 +15,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-LOCK = "requirements-uv.txt"
+LOCK = "requirements/uv.txt"
 Before = Callable[[], None] | None
 
 # pip's setting, and the option of uv for each of its values.

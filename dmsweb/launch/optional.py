@@ -18,7 +18,7 @@ from capabilities.rules.product import INSTALLED
 from dmsweb.launch.environment import SetUpFault, ensure, place
 from node.peers.rules.hosting import WITHOUT, wanted
 
-LOCK = "requirements-p2p.txt"
+LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
 

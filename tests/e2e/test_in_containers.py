@@ -164,7 +164,7 @@ def test_the_superuser_logs_in_to_styled_pages(stack: Stack) -> None:
 
 def test_the_image_has_the_locked_packages_and_no_compiler(stack: Stack) -> None:
     versions = listed_versions(stack.web("pip", "list", "--format", "json"))
-    assert locked_versions("requirements.txt", "requirements-p2p.txt").items() <= versions.items()
+    assert locked_versions("requirements.txt", "requirements/p2p.txt").items() <= versions.items()
     stack.web("python", "-c", "import libp2p")
     assert stack.web("sh", "-c", "command -v gcc cc node; git --version").startswith("git version")
 

@@ -139,7 +139,7 @@ def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_pa
 
 @pytest.mark.parametrize(
     ("extra", "locks"),
-    [("locked", ["requirements.txt"]), ("locked-p2p", ["requirements.txt", "requirements-p2p.txt"])],
+    [("locked", ["requirements.txt"]), ("locked-p2p", ["requirements.txt", "requirements/p2p.txt"])],
 )
 def test_an_extra_pins_every_package_of_its_lock_files(
     installed: Environment, extra: str, locks: list[str]

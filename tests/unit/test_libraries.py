@@ -53,7 +53,8 @@ def test_only_the_listed_files_use_private_names_of_a_base_class() -> None:
 
 
 def test_the_lock_files_agree_on_every_version():
-    locks = [locked_versions(path.name) for path in ROOT.glob("requirements*.txt")]
+    paths = [ROOT / "requirements.txt", *ROOT.glob("requirements/*.txt")]
+    locks = [locked_versions(str(path.relative_to(ROOT))) for path in paths]
     pins = {pin for lock in locks for pin in lock.items()}
     assert len(locks) > 2
     assert sorted(name for name, _ in pins) == sorted({name for name, _ in pins})

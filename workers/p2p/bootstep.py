@@ -46,7 +46,7 @@ class Network(bootsteps.StartStopStep):
 
     def start(self, worker: Any) -> None:
         if find_spec("libp2p") is None:
-            logger.info("the packages of requirements-p2p.txt are not installed: %s", hosting.WITHOUT)
+            logger.info("the packages of requirements/p2p.txt are not installed: %s", hosting.WITHOUT)
             return
         home = settings.DMS_HOME
         if not home.network_needed.exists():

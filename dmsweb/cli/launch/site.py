@@ -312,7 +312,7 @@ def bench(session: Session, names: tuple[str, ...], seed: int | None, release: s
     _checkout_only()
 
     # Some benchmarks use helpers of the tests, which need the development packages.
-    ensure(Path(sys.prefix), ROOT, "requirements-dev.txt")
+    ensure(Path(sys.prefix), ROOT, "requirements/dev.txt")
     command = [sys.executable, "-m", "bench", *names, "--json"]
     if seed is not None:
         command += ["--seed", str(seed)]

@@ -30,6 +30,7 @@ def tries(monkeypatch):
 
 @pytest.fixture
 def checkout(tmp_path):
+    (tmp_path / optional.LOCK).parent.mkdir()
     (tmp_path / optional.LOCK).write_text("libp2p==0.8.1\n")
     (tmp_path / ".venv").mkdir()
     return tmp_path
