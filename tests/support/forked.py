@@ -11,6 +11,7 @@ command then reads the settings of its own home.
 from __future__ import annotations
 
 import atexit
+import ctypes
 import gc
 import json
 import os
@@ -32,6 +33,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # What a command reads when it runs, and no module while it loads.
 OF_ONE_COMMAND = frozenset({"DMS_HOME", "DMS_TESTBED", "DMS_URL", "DMS_TOKEN", "PYTEST_CURRENT_TEST"})
 NUMBER = struct.Struct("!i")
+MFD_CLOEXEC = 1
 REQUEST_MAX = 1 << 24
 # Verbs that work on the database, and what they load for it.
 DIRECT = frozenset({"audit", "cap", "role", "team", "user"})
@@ -163,7 +165,11 @@ def run(
 
 def _memory() -> IO[bytes]:
     """Return a file that needs no room on a disk: a test may have filled it."""
-    return os.fdopen(os.memfd_create("dms"), "w+b")
+    # conda-forge's Python has no os.memfd_create.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"dms", MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create failed")
+    return os.fdopen(descriptor, "w+b")
 
 
 def fork() -> None:

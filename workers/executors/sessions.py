@@ -7,6 +7,8 @@ import signal
 import time
 from pathlib import Path
 
+from workers.executors import syscalls
+
 SIGNALS = ("HUP", "INT", "QUIT", "KILL", "TERM", "USR1", "USR2")
 HANG_UP_S = 1.0
 _PAUSE_S = 0.02
@@ -42,13 +44,13 @@ def send(leader: int, number: int) -> bool:
     sent = False
     for pid in members(leader):
         try:
-            handle = os.pidfd_open(pid)
+            handle = syscalls.pidfd_open(pid)
         except ProcessLookupError:
             continue
         try:
             # Check again now that the handle is open: another process may have got the pid in between.
             if _session(pid) == leader:
-                signal.pidfd_send_signal(handle, number)
+                syscalls.pidfd_send_signal(handle, number)
                 sent = True
         except ProcessLookupError:
             continue

@@ -22,6 +22,7 @@ from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import leave_if_stopping
+from workers.executors import syscalls
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
 from workers.executors.order import ExecutionRequest
@@ -310,7 +311,7 @@ class ProcessExecutor(Defaults):
     def _pidfd(self, execution_id: str) -> int | None:
         status = Folder.of(self.root, execution_id).status
         try:
-            return os.pidfd_open(int(status["pid"])) if status else None
+            return syscalls.pidfd_open(int(status["pid"])) if status else None
         except ProcessLookupError:
             return None
 

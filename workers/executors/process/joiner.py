@@ -12,6 +12,7 @@ is not dumpable), and it closes every descriptor except the command's own before
 
 from __future__ import annotations
 
+import array  # noqa: F401 - socket.send_fds imports it on first use since Python 3.14
 import contextlib
 import ctypes
 import fcntl
@@ -25,7 +26,14 @@ import struct
 import sys
 import termios
 import time
-from typing import Any, NoReturn
+import warnings  # noqa: F401 - os.execvpe imports it on first use
+from typing import TYPE_CHECKING, Any, NoReturn
+
+if TYPE_CHECKING or __package__:
+    from workers.executors import syscalls
+else:
+    sys.path.append(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120
+    import syscalls
 
 INNER_ID = 65_534
 HANG_UP_S = 1.0
@@ -167,7 +175,7 @@ def end(proc: int, leader: int) -> None:
 
 def attend(control: socket.socket, proc: int, child: int) -> int:
     """Wait for the command and return its wait status. Pass signals on, and end the session when the worker is gone."""
-    ended = os.pidfd_open(child)
+    ended = syscalls.pidfd_open(child)
     poll = select.poll()
     poll.register(control, select.POLLIN)
     poll.register(ended, select.POLLIN)
@@ -213,6 +221,8 @@ def main(number: int) -> int:
             os.setgroups([])
         if keyctl := _KEYCTL.get(os.uname().machine):
             libc.syscall(keyctl, 1, None)
+        # Inside, the folders of the standard library are missing or belong to the workload.
+        sys.path.clear()
         enter(request["pid"])
         step = "giving up rights"
         os.setresgid(INNER_ID, INNER_ID, INNER_ID)

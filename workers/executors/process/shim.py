@@ -16,6 +16,13 @@ import sys
 import time
 from collections.abc import Iterator
 
+TYPE_CHECKING = False  # importing `typing` would make the process larger
+if TYPE_CHECKING or __package__:
+    from workers.executors import syscalls
+else:
+    sys.path.append(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120
+    import syscalls
+
 READ_BYTES = 65_536
 MARK_NS = 100_000_000
 DEPTH_MAX = 200
@@ -250,7 +257,7 @@ class Shim:
             stream: Log(f"{self.folder}/{name}.log", self.limits["log_bytes"])
             for stream, name in ((out, "stdout"), (err, "stderr"))
         }
-        ended = os.pidfd_open(child)
+        ended = syscalls.pidfd_open(child)
         poll = select.poll()
         for handle in (out, err, report, ended):
             poll.register(handle, select.POLLIN)
