@@ -90,7 +90,8 @@ class Layer:
     def copy(self, source: Path, path: str = "") -> None:
         """Put the file `source` at `path`, by default the same path as on this machine. Links are followed."""
         mode = 0o755 if os.access(source, os.X_OK) else 0o644
-        self.add(path or str(source).lstrip("/"), source.read_bytes(), mode)
+        # ldd reports the libraries of conda's Python by several paths such as bin/../lib/libz.so.
+        self.add(path or os.path.normpath(source).lstrip("/"), source.read_bytes(), mode)
 
     def folder(self, path: str, mode: int) -> None:
         """Make an empty folder at `path`."""
