@@ -1,4 +1,4 @@
-"""The sandbox for a worker that is an ordinary user: with a delegated control group it runs, without it refuses."""
+"""The sandbox for a worker that is an ordinary user: with and without a delegated control group."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.require import ROOT, require
+from workers.executors.base import Cause
 from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT, Groups, remove
 from workers.executors.process.state import node_hash
 from workers.executors.usage import mounts
@@ -30,14 +31,18 @@ from workers.executors.process import ProcessExecutor
 from deployments.spec.ensemble.workload.model import Workload
 executor = ProcessExecutor(did, pathlib.Path(home), backend=backend)
 found = executor.availability()
-answer = {"available": found.available, "detail": found.detail, "hint": found.hint}
+answer = {"available": found.available, "detail": found.detail, "hint": found.hint, "unlimited": found.unlimited}
 if found.available:
     request = ExecutionRequest(
         execution_id="one", allocation_id="a", deployment_id="d", attempt=1, node_did=did, owner_did=did,
-        type="task", workload=Workload(cmd=("sh", "-c", "id -u; x=x; while :; do x=$x$x; done")),
+        type="task", workload=Workload(cmd=("sh", "-c", "id -u; x=x; for n in $(seq 27); do x=$x$x; done; sleep 20")),
         cpu_centicores=100,
         ram_bytes=32 << 20, disk_bytes=1 << 20, work_dir=pathlib.Path(home),
     )
+    try:
+        executor.prepare(dataclasses.replace(request, of_other_site=True))
+    except ExecutorError as error:
+        answer["guest"] = error.cause
     executor.start(request)
     answer["log"] = b"".join(executor.logs("one", stream="stdout", follow=True)).decode()
     answer["cause"] = executor.inspect("one").cause
@@ -93,10 +98,13 @@ def ask(home: Path, did: str, backend: str) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("backend", ["bwrap", "unshare"])
-def test_without_a_delegated_group_it_refuses(home: Path, backend: str) -> None:
+def test_without_a_delegated_group_it_runs_only_own_work(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     answer = ask(home, f"did:key:{uuid.uuid4().hex}", backend)
-    assert not answer["available"]
+    assert answer["unlimited"] == ["CPU", "memory"]
+    assert answer["guest"] == Cause.CONFINEMENT
+    assert (answer["cause"], answer["hiding"]) == ("oom_killed", "disk_limit")
+    assert answer["inside"] == ["65534\r\n11 80\r\n", 0]
     assert "control group" in str(answer["detail"]) or "cgroup" in str(answer["detail"])
     # systemd delegates nothing of version 1.
     assert answer["hint"] == (ONLY_ROOT if "memory" in mounts().legacy else DELEGATE)
@@ -116,6 +124,7 @@ def test_with_a_delegated_group_it_runs_and_limits(home: Path, backend: str) -> 
             os.chown(folder.parent, USER, USER)
         answer = ask(home, did, backend)
         assert answer["available"], answer
+        assert not answer["unlimited"] and "guest" not in answer
         assert answer["log"] == "65534\n"
         assert answer["cause"] == "oom_killed"
         assert answer["hiding"] == "disk_limit"

@@ -12,6 +12,7 @@ import signal
 
 # Calls that were added since Linux 5.1 have the same number on all architectures but Alpha and MIPS.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+_PR_SET_CHILD_SUBREAPER = 36
 
 
 def pidfd_open(pid: int) -> int:
@@ -27,6 +28,11 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
         signal.pidfd_send_signal(pidfd, number)  # noqa: TID251
     else:
         _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def become_subreaper() -> None:
+    """Make this process the parent of its orphaned descendants."""
+    _call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def _call_libc(name: str, *arguments: int) -> int:

@@ -38,11 +38,16 @@ def sandbox() -> Check:
 
     with tempfile.TemporaryDirectory(prefix="dms-doctor-") as folder:
         found = ProcessExecutor(f"doctor {os.getpid()}", Path(folder)).availability()
-    return judged(found.available, found.detail, found.hint)
+    return judged(found.available, found.detail, found.hint, polled=bool(found.unlimited))
 
 
-def judged(available: bool, detail: str, hint: str) -> Check:
+def judged(available: bool, detail: str, hint: str, *, polled: bool = False) -> Check:
     """Return the executor's answer as a check."""
+    if available and polled:
+        cost = (
+            "the kernel does not enforce their memory and CPU limits, so they run only this site's own work"
+        )
+        return Check("sandbox", False, detail, cost, hint)
     if available:
         return Check("sandbox", True, f"{detail}, with limits of memory, processes and CPU")
     return Check("sandbox", False, detail, COST, hint)

@@ -130,7 +130,7 @@ def outer_ids(owner_did: str) -> tuple[int, int] | None:
 
 
 def prepare(
-    folder: Folder, request: ExecutionRequest, group: Group, backend: str, numbers: Numbers
+    folder: Folder, request: ExecutionRequest, group: Group | None, backend: str, numbers: Numbers
 ) -> dict[str, object]:
     """Create the folders of an execution, and return the document that its shim needs."""
     ids = outer_ids(keeper_parts(request.owner_did)[0])  # a volume may pass to another person of a site
@@ -169,6 +169,7 @@ def prepare(
         environment=environment_of(request.workload),
         directory=_directory(request.workload),
         root=f"{STAGE}/root" if ids else str(folder.path / "root"),
+        max_processes=0 if group else numbers.sandbox_pids_max,
     )
     return {
         "ids_of": {
@@ -181,11 +182,9 @@ def prepare(
         "environment": {"PATH": _system_path(), "LC_ALL": "C"},
         "ids": ids,
         "stage": stage,
-        "join": group.join,
         "oom_score": NUMBERS.workload_oom_score,
-        "groups": group.files,
-        "group_folders": [str(path) for path in group.folders],
-        "cpus": [] if group.cpu_limited else _cpus(request.cpu_centicores),
+        **_describe_group(group),
+        "cpus": [] if group and group.cpu_limited else _cpus(request.cpu_centicores),
         "limits": {
             "ram_bytes": request.ram_bytes,
             "disk_bytes": request.disk_bytes,
@@ -197,6 +196,19 @@ def prepare(
             "check_ms": int(numbers.sandbox_check_s * 1000),
         },
     }
+
+
+def _describe_group(group: Group | None) -> dict[str, object]:
+    if group is None:
+        return {
+            "join": [],
+            "groups": {"procs": "", "oom_events": "", "pids_events": ""},
+            "group_folders": [],
+            "notes": [
+                "the sandbox has no control group: it may exceed its memory briefly, and use whole cores"
+            ],
+        }
+    return {"join": group.join, "groups": group.files, "group_folders": [str(path) for path in group.folders]}
 
 
 def _cpus(cpu_centicores: int) -> list[int]:

@@ -15,11 +15,12 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from capabilities.rules.product import DMS
-from workers.executors.process.shim import kill_all
+from workers.executors.process.shim import kill_all, processes
 from workers.executors.usage import mounts
 
 CPU_PERIOD_US: Final = 100_000
@@ -83,7 +84,7 @@ def remove(folders: list[str] | tuple[Path, ...]) -> None:
     """Kill what is left in the groups and remove them. The last sandbox also removes the node's group."""
     deadline = time.monotonic() + REMOVAL_S
     for folder in map(Path, folders):
-        kill_all(str(folder / "cgroup.procs"))
+        kill_all(partial(processes, str(folder / "cgroup.procs")))
         while True:
             try:
                 folder.rmdir()

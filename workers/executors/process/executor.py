@@ -46,6 +46,7 @@ class ProcessExecutor(Defaults):
     """
 
     name = "process"
+    needs_cgroups = False
 
     def __init__(
         self, node_did: str, home: Path, *, backend: str | None = None, numbers: Numbers = NUMBERS
@@ -56,7 +57,9 @@ class ProcessExecutor(Defaults):
         self.numbers = numbers
         self.groups = cgroups.Groups(node_hash(node_did))
         self.disks = Disks()
-        self.probe = Probe(backend, self._try, kept_s=numbers.sandbox_probe_s)
+        self.probe = Probe(
+            backend, self._try, kept_s=numbers.sandbox_probe_s, needs_cgroups=self.needs_cgroups
+        )
 
     def availability(self) -> Availability:
         """Say whether this machine can make sandboxes, by making one from time to time."""
@@ -69,27 +72,30 @@ class ProcessExecutor(Defaults):
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the attempt in a sandbox, or adopt it. Returns once the command runs or has ended."""
-        self._admit(request)
+        available = self._admit(request)
         request.progress("sandbox")
         try:
-            return self._start(request, self.probe.backend)
+            return self._start(request, self.probe.backend, with_cgroups=not available.unlimited)
         except cgroups.GroupsLacking as error:
             raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.remedy()}") from None
 
-    def _admit(self, request: ExecutionRequest) -> None:
+    def _admit(self, request: ExecutionRequest) -> Availability:
         build.check(request)
         available = self.availability()
         if not available.available:
             detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
             raise ExecutorError(Cause.CONFINEMENT, detail)
+        if available.unlimited and request.of_other_site:
+            raise ExecutorError(Cause.CONFINEMENT, "this node runs sandboxes only for its own site")
+        return available
 
-    def _start(self, request: ExecutionRequest, backend: str) -> Execution:
+    def _start(self, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> Execution:
         folder = Folder.of(self.root, request.execution_id)
         try:
             folder.path.mkdir(parents=True, exist_ok=True)
             with folder.locked():
                 if not folder.status:
-                    self._launch(folder, request, backend)
+                    self._launch(folder, request, backend, with_cgroups=with_cgroups)
         except OSError as error:
             detail = f"the sandbox's folders cannot be made: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
@@ -108,7 +114,7 @@ class ProcessExecutor(Defaults):
             raise ExecutorError(execution.cause, execution.detail)
         return execution
 
-    def _launch(self, folder: Folder, request: ExecutionRequest, backend: str) -> None:
+    def _launch(self, folder: Folder, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> None:
         reserved_centicores = request.cpu_centicores
         # From here on, its amounts are the most that it may use.
         request = replace(
@@ -117,13 +123,15 @@ class ProcessExecutor(Defaults):
             ram_bytes=max(request.ram_bytes, request.ram_limit_bytes),
             disk_bytes=max(request.disk_bytes, request.disk_limit_bytes),
         )
-        group = self.groups.create(
-            request.execution_id,
-            ram_bytes=request.ram_bytes,
-            pids=self.numbers.sandbox_pids_max,
-            cpu_centicores=request.cpu_centicores,
-            reserved_centicores=reserved_centicores,
-        )
+        group = None
+        if with_cgroups:
+            group = self.groups.create(
+                request.execution_id,
+                ram_bytes=request.ram_bytes,
+                pids=self.numbers.sandbox_pids_max,
+                cpu_centicores=request.cpu_centicores,
+                reserved_centicores=reserved_centicores,
+            )
         try:
             folder.write("request.json", build.prepare(folder, request, group, backend, self.numbers))
             started = subprocess.run(
@@ -139,7 +147,7 @@ class ProcessExecutor(Defaults):
             detail = "the sandbox's supervisor did not start in time"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
         finally:
-            if not folder.status:
+            if group and not folder.status:
                 cgroups.remove(group.folders)
         if not folder.status:
             detail = f"the sandbox's supervisor did not start: {started.stderr}"
@@ -235,8 +243,14 @@ class ProcessExecutor(Defaults):
         if not first or self.inspect(execution_id).state is not State.RUNNING:
             raise ExecutorError(Cause.GONE, "the sandbox does not run")
         if command.files:
-            group = Path(folder.request["groups"]["procs"]).parent.name
-            where = {"process": first[0], "belongs": group, "ids": folder.request["ids"], "home": "/work"}
+            where = {
+                "process": first[0],
+                "belongs": execution_id,
+                "ids": folder.request["ids"],
+                "home": "/work",
+            }
+            if not folder.request["join"]:
+                where["belongs_in"] = "mountinfo"  # its /work is below the folder of this name
             return Files(files_request(command, **where))
         return ProcessTerminal(folder.request, first[0], command)
 
@@ -246,15 +260,14 @@ class ProcessExecutor(Defaults):
     def disk_used_bytes(self, execution_id: str) -> int:
         """Return the size of the work folder, including deleted files that are still open."""
         folder = Folder.of(self.root, execution_id)
-        group = folder.request.get("groups", {}).get("procs", "")
         try:
-            used = shim.disk_used(str(folder.path / "work"), group) if folder.exists else 0
+            used = shim.disk_used(str(folder.path / "work"), folder.pids()) if folder.exists else 0
         except shim.TooDeep:
             return 0  # the shim ends it
         return self.disks.note(execution_id, used) if used else 0
 
     def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
-        """Return what each sandbox uses, from its control groups. Its network has only a loopback."""
+        """Return what each sandbox uses. Its network has only a loopback."""
         return usage.read(self.root, execution_ids, self.disks)
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
@@ -267,7 +280,7 @@ class ProcessExecutor(Defaults):
         deadline = time.monotonic() + self.numbers.sandbox_timeout_s
         while time.monotonic() < deadline:
             # Repeat the kill, because a sandbox that is just being made joins its group a moment later.
-            shim.kill_all(folder.request["groups"]["procs"])
+            shim.kill_all(folder.pids)
             if self._wait(folder, 0.2):
                 return
         detail = "the processes of the sandbox do not end after SIGKILL"
@@ -339,7 +352,7 @@ class ProcessExecutor(Defaults):
     def _first_processes(self, folder: Folder) -> list[int]:
         """Return the process whose pid inside the sandbox is 1, in a list. It passes SIGTERM on to the command."""
         found = []
-        for pid in shim.processes(folder.request["groups"]["procs"]):
+        for pid in folder.pids():
             try:
                 text = Path(f"/proc/{pid}/status").read_text()
             except OSError:
@@ -349,7 +362,7 @@ class ProcessExecutor(Defaults):
                 found.append(pid)
         return found
 
-    def _try(self, backend: str) -> str:
+    def _try(self, backend: str, with_cgroups: bool) -> str:
         """Make a sandbox that runs `true`. Return why that failed, or an empty text when it worked."""
         # An executor of its own, because the test sandbox must not appear among the node's executions.
         prober = ProcessExecutor(self.node_did, self.base, numbers=self.numbers)
@@ -357,11 +370,11 @@ class ProcessExecutor(Defaults):
         try:
             prober.root.mkdir(parents=True, exist_ok=True)
             with Folder(prober.root).locked():
-                return prober._run_true(backend)
+                return prober._run_true(backend, with_cgroups)
         except (ExecutorError, OSError, subprocess.TimeoutExpired) as error:
             return str(error)
 
-    def _run_true(self, backend: str) -> str:
+    def _run_true(self, backend: str, with_cgroups: bool) -> str:
         """Run `true` as the only execution of this executor. Others are from a killed worker or an earlier release."""
         for left in self.root.glob("probe-*"):
             with contextlib.suppress(ExecutorError):
@@ -383,7 +396,7 @@ class ProcessExecutor(Defaults):
             work_dir=self.root,
         )
         try:
-            self._start(request, backend)
+            self._start(request, backend, with_cgroups=with_cgroups)
             self._wait(Folder.of(self.root, name), self.numbers.sandbox_timeout_s)
             execution = self.inspect(name)
             return "" if execution.cause is Cause.COMPLETED else execution.detail or str(execution.state)

@@ -225,6 +225,8 @@ def main(number: int) -> int:
         sys.path.clear()
         enter(request["pid"])
         step = "giving up rights"
+        if count := request.get("max_processes"):
+            resource.setrlimit(resource.RLIMIT_NPROC, (count, count))
         os.setresgid(INNER_ID, INNER_ID, INNER_ID)
         os.setresuid(INNER_ID, INNER_ID, INNER_ID)
         # A change of ids may have made the process dumpable again.

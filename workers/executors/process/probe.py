@@ -9,6 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 
 from workers.executors.base import Availability
 from workers.executors.process import cgroups, namespaces
@@ -18,13 +19,17 @@ from workers.executors.process.sandbox import BACKENDS, lacking
 class Probe:
     """Tests the back-ends in turn.
 
-    `attempt(backend)` makes a sandbox, and returns why that failed or an empty text. It may raise GroupsLacking.
+    `attempt(backend, with_cgroups)` makes a sandbox, and returns why that failed or an empty text. It may raise
+    GroupsLacking. Unless `needs_cgroups` is set, a site without root then tries sandboxes without control groups.
     """
 
-    def __init__(self, wanted: str | None, attempt: Callable[[str], str], *, kept_s: float) -> None:
+    def __init__(
+        self, wanted: str | None, attempt: Callable[[str, bool], str], *, kept_s: float, needs_cgroups: bool
+    ) -> None:
         self.wanted = (wanted,) if wanted else BACKENDS
         self.attempt = attempt
         self.kept_s = kept_s
+        self.needs_cgroups = needs_cgroups
         self.backend = ""
         self._lock = threading.Lock()
         self._known: Availability | None = None
@@ -41,15 +46,24 @@ class Probe:
             return self._known
 
     def _find_out(self) -> tuple[str, Availability]:
+        try:
+            return self._try_backends(with_cgroups=True)
+        except cgroups.GroupsLacking as error:
+            if self.needs_cgroups or os.geteuid() == 0:
+                return "", Availability(available=False, detail=str(error), hint=cgroups.remedy())
+            backend, result = self._try_backends(with_cgroups=False)
+            if result.available:
+                detail = f"{result.detail}, but {error}"
+                result = replace(result, detail=detail, hint=cgroups.remedy(), unlimited=["CPU", "memory"])
+            return backend, result
+
+    def _try_backends(self, *, with_cgroups: bool) -> tuple[str, Availability]:
         failures: list[str] = []
         for backend in self.wanted:
             if missing := lacking(backend):
                 failures.append(f"{backend}: {', '.join(missing)} not on PATH")
                 continue
-            try:
-                failure = self.attempt(backend)
-            except cgroups.GroupsLacking as error:  # every back-end needs them
-                return "", Availability(available=False, detail=str(error), hint=cgroups.remedy())
+            failure = self.attempt(backend, with_cgroups)
             if not failure:
                 return backend, Availability(
                     available=True, detail=f"{backend} makes the sandboxes", version=backend

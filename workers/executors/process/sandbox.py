@@ -75,6 +75,8 @@ class Inside:
     directory: str = "/work"
     root: str = ""
     links: Mapping[str, str] = field(default_factory=dict)
+    # The limit of processes, where no control group sets it.
+    max_processes: int = 0
 
     @property
     def first_process(self) -> list[str]:
@@ -83,7 +85,11 @@ class Inside:
         It sets the environment inside the sandbox, because the workload's variables must not reach the sandbox program.
         """
         pairs = [f"{name}={value}" for name, value in self.environment.items()]
-        return ["/usr/bin/env", "-i", *pairs, "/bin/sh", "-c", INIT, "dms", self.directory, *self.command]
+        command = ["/usr/bin/env", "-i", *pairs, "/bin/sh", "-c", INIT, "dms", self.directory, *self.command]
+        if self.max_processes:
+            # Set inside the user namespace, the limit counts only the sandbox's processes (since Linux 5.14).
+            return ["prlimit", f"--nproc={self.max_processes}", "--", *command]
+        return command
 
 
 def lacking(backend: str) -> list[str]:

@@ -14,18 +14,21 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 TYPE_CHECKING = False  # importing `typing` would make the process larger
 if TYPE_CHECKING or __package__:
-    from workers.executors import syscalls
+    from workers.executors import procfs, syscalls
 else:
     sys.path.append(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120
+    import procfs
     import syscalls
 
 READ_BYTES = 65_536
 MARK_NS = 100_000_000
 DEPTH_MAX = 200
+POLL_S = 0.2
+MEMORY_DETAIL = "needed more memory than its {limit} bytes"
 PIDS_DETAIL = "reached its limit of {limit} processes, and {times} more were refused"
 
 
@@ -85,10 +88,20 @@ def processes(path: str) -> list[int]:
         return []
 
 
-def kill_all(path: str, within_s: float = 5.0) -> bool:
-    """Kill the processes of a control group until none is left; False when some are left after `within_s`."""
+def sandbox_pids(groups: dict[str, str], status: dict[str, object]) -> list[int]:
+    """Return the processes of a sandbox: those of its control group, or without one those below its supervisor."""
+    if groups.get("procs"):
+        return processes(groups["procs"])
+    pid = status.get("pid")
+    if isinstance(pid, int) and (status["boot_id"], status["ticks"]) == (boot_id(), start_ticks(pid)):
+        return procfs.find_sandbox_pids(pid)
+    return []
+
+
+def kill_all(list_pids: Callable[[], list[int]], within_s: float = 5.0) -> bool:
+    """Kill the listed processes until none is left; False when some are left after `within_s`."""
     deadline = time.monotonic() + within_s
-    while pids := processes(path):
+    while pids := list_pids():
         for pid in pids:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -131,11 +144,11 @@ def _entries(name: str, above: int | None = None, depth: int = 0) -> Iterator[os
         os.close(folder)
 
 
-def disk_used(folder: str, group: str = "") -> int:
+def disk_used(folder: str, pids: Iterable[int] = ()) -> int:
     """Return the bytes that a folder occupies, including deleted files that are still open.
 
-    Each inode counts as at least 4096 bytes. `group` is the `cgroup.procs` file of the processes whose open files
-    count. Links are never followed. Raises TooDeep.
+    Each inode counts as at least 4096 bytes. The open files of `pids` count. Links are never followed.
+    Raises TooDeep.
     """
     total, seen = 0, set()
     for found in _entries(folder):
@@ -148,7 +161,7 @@ def disk_used(folder: str, group: str = "") -> int:
         device = os.stat(folder).st_dev  # noqa: PTH116
     except OSError:
         return 0
-    for pid in processes(group) if group else ():
+    for pid in pids:
         try:
             handles = os.listdir(f"/proc/{pid}/fd")  # noqa: PTH208
         except OSError:
@@ -247,6 +260,10 @@ class Shim:
         self.refused_forks = 0
         self.cause, self.detail = "", ""
 
+    def pids(self) -> list[int]:
+        """Return the processes of the sandbox."""
+        return sandbox_pids(self.groups, self.status)
+
     def save(self) -> None:
         """Write the status to the file that the executor reads."""
         write_json(f"{self.folder}/status.json", self.status)
@@ -263,15 +280,16 @@ class Shim:
             poll.register(handle, select.POLLIN)
         open_streams, check_s = {out, err}, self.limits["check_ms"] / 1000
         next_check, last = time.monotonic() + check_s, 0.0
+        next_poll = float("inf") if self.groups["procs"] else time.monotonic() + POLL_S
         wrote = -1
         while open_streams and not (last and time.monotonic() > last):
-            timeout = max(0.0, (last or next_check) - time.monotonic())
+            timeout = max(0.0, (last or min(next_check, next_poll)) - time.monotonic())
             for handle, _ in poll.poll(timeout * 1000 + 1):
                 if handle == ended:
                     # Read what is left in the pipes, but not longer than two seconds.
                     poll.unregister(ended)
                     last = time.monotonic() + 2.0
-                    kill_all(self.groups["procs"])
+                    kill_all(self.pids)
                 elif chunk := os.read(handle, READ_BYTES):
                     if handle == report:
                         self.reported(chunk.decode(errors="replace"))
@@ -286,6 +304,10 @@ class Shim:
                 self.check()
                 now = time.monotonic()
                 next_check = now + max(check_s, 20 * (now - began))
+            if not last and time.monotonic() >= next_poll:
+                began = time.process_time()
+                self.poll_limits()
+                next_poll = time.monotonic() + max(POLL_S, 20 * (time.process_time() - began))
         _, wait_status = os.waitpid(child, 0)
         code = os.waitstatus_to_exitcode(wait_status)
         self.end(code if code >= 0 else 128 - code)
@@ -309,12 +331,20 @@ class Shim:
             self.kill("pids_limit", PIDS_DETAIL.format(limit=self.limits["pids"], times=refused))
         self.refused_forks = refused
 
+    def poll_limits(self) -> None:
+        """Kill a sandbox without a control group when it exceeds its memory or reaches its limit of processes."""
+        pids = self.pids()
+        if procfs.measure_memory(pids) > self.limits["ram_bytes"]:
+            self.kill("oom_killed", MEMORY_DETAIL.format(limit=self.limits["ram_bytes"]))
+        elif len(pids) >= self.limits["pids"]:
+            self.kill("pids_limit", f"reached its limit of {self.limits['pids']} processes")
+
     def beyond_disk(self, allowed: int) -> str:
         """Say how the sandbox uses more than so many bytes of its disk; empty if it does not, or has no limit."""
         if not (limit := self.limits["disk_bytes"]):
             return ""
         try:
-            used = disk_used(f"{self.folder}/work", self.groups["procs"])
+            used = disk_used(f"{self.folder}/work", self.pids())
         except TooDeep as fault:
             return str(fault)
         return f"wrote {used} bytes, {limit} were granted" if used > allowed else ""
@@ -322,7 +352,7 @@ class Shim:
     def kill(self, cause: str, detail: str) -> None:
         """Kill the sandbox and store the cause."""
         self.cause, self.detail = cause, detail
-        kill_all(self.groups["procs"])
+        kill_all(self.pids)
 
     def end(self, code: int) -> None:
         """Find the cause of the end and write the last status."""
@@ -338,7 +368,7 @@ class Shim:
         elif code == 0 and not self.stage:
             pass
         elif out_of_memory:
-            cause, detail = "oom_killed", f"needed more memory than its {self.limits['ram_bytes']} bytes"
+            cause, detail = "oom_killed", MEMORY_DETAIL.format(limit=self.limits["ram_bytes"])
         elif limit and (code == 128 + signal.SIGXFSZ or self.beyond_disk(limit - 1)):
             cause, detail = "disk_limit", f"filled its disk of {limit} bytes"
         elif refused:
@@ -375,6 +405,8 @@ def detach(folder: str) -> None:
     if os.fork():
         os._exit(0)
     shim = Shim(folder)
+    if not shim.groups["procs"]:
+        syscalls.become_subreaper()  # orphans must stay among the descendants
     null = os.open(os.devnull, os.O_RDWR)
     for handle in (0, 1, 2):
         os.dup2(null, handle)

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from workers.executors.base import Cause, Execution, ExecutorError, State
-from workers.executors.process.shim import boot_id, read_json, start_ticks, write_json
+from workers.executors.process.shim import boot_id, read_json, sandbox_pids, start_ticks, write_json
 from workers.storage.files.removal import remove_folder
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
@@ -64,6 +64,10 @@ class Folder:
     def write(self, name: str, document: dict[str, object]) -> None:
         """Write one of the documents atomically."""
         write_json(str(self.path / name), document)
+
+    def pids(self) -> list[int]:
+        """Return the processes of the sandbox."""
+        return sandbox_pids(self.request.get("groups", {}), self.status)
 
     def store_cause(self, cause: Cause, detail: str) -> None:
         """Store why the node ends the execution. Only the first cause is stored."""
@@ -115,6 +119,7 @@ def execution_of(request: dict[str, Any], status: dict[str, Any]) -> Execution:
         cause=Cause(status["cause"]) if "cause" in status else None,
         exit_code=status.get("exit_code"),
         detail=status.get("detail", ""),
+        notes=tuple(request.get("notes", ())),
         started_at=_moment(status.get("started_at")),
         ended_at=_moment(status.get("ended_at")),
     )

@@ -84,6 +84,7 @@ class ProcessTerminal:
         document = {
             "pid": first,
             "join": request["join"],
+            "max_processes": 0 if request["join"] else request["limits"]["pids"],
             "cpus": request["cpus"],
             "oom_score": NUMBERS.workload_oom_score,
             # A sandbox of an earlier release has one limit for both.

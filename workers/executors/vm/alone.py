@@ -39,6 +39,7 @@ class SandboxedVmExecutor(ProcessExecutor):
     """Runs virtual machines without a network; implements `workers.executors.base.Executor`."""
 
     name = "vm"
+    needs_cgroups = True
 
     def __init__(
         self, node_did: str, home: Path, *, backend: str | None = None, numbers: Numbers = NUMBERS

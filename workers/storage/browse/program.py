@@ -3,6 +3,7 @@
 An interpreter without packages (`-I -S`) runs this program, so its modules use only the standard library. It also runs
 in a container of its own, which gets their text. The only argument is a JSON document: the `act`, its `words`, and the
 `root`. In place of the root it may name a `process`, whose root that is, and the control group to which it `belongs`.
+For a process without a control group, `belongs_in` names the file in its /proc folder that must contain this name.
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
 user's home folder. `room` has the most bytes that it may write, and what limits them.
 
@@ -113,7 +114,7 @@ def tree_of(document: Order) -> Tree:
         with os.fdopen(handle, encoding="utf-8", errors="replace") as file:
             return file.readlines()
 
-    if not any(document["belongs"] in line for line in lines("cgroup")):
+    if not any(document["belongs"] in line for line in lines(document.get("belongs_in", "cgroup"))):
         raise Fault("gone", "it does not run")
     closed = set()
     for line in lines("mountinfo"):

@@ -49,6 +49,7 @@ class Order(TypedDict, total=False):
     root: str
     process: int
     belongs: str
+    belongs_in: str
     ids: list[int]
     user: str
     home: str

@@ -166,6 +166,10 @@ def _refusals(
                     hint=state.get("hint", "") or f"{DMS} doctor says what each lack costs",
                 )
             )
+        elif executor == "process" and state.get("unlimited") and owner.kind == Identity.Kind.PEER:
+            message = "this node runs sandboxes only for its own site"
+            hint = f"{DMS} doctor on {node.name} tells its owner why"
+            reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
     for ability, path in asked.abilities:
         if ability in node.executors.get("docker", {}).get("cannot", ()):
             lack = INABILITIES[ability]

@@ -109,3 +109,11 @@ def test_the_timeline_tells_each_change_of_the_proof_once(node):
         "the firewall does not hold: nft is missing; apt install nftables",
         "the firewall holds",
     ]
+
+
+def test_sandboxes_without_control_groups_are_declined_only_to_other_sites(node):
+    node.executors["process"] = {"available": True, "unlimited": ["CPU", "memory"]}
+    node.save(update_fields=["executors"])
+    ensemble = world.ensemble({"one": world.allocation()})
+    assert declined(site("lab"), ensemble) == ["executor"]
+    assert declined_to_own(node, ensemble) == []
