@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.launch import optional
 from dmsweb.launch.control import COMMANDS
 from dmsweb.launch.doctor import containers, host
+from dmsweb.launch.doctor.check import run_checks
 from dmsweb.setup.completeness import passing_lack, static_lack
 from node.peers.rules import hosting
 from node.periodic.lease import living_beat
@@ -60,7 +61,8 @@ def machine(**_: Any) -> list[CheckMessage]:
     found: list[CheckMessage] = []
     if lack := static_lack():
         found.append(checks.Warning(lack.detail, lack.hint, id="dmsweb.W004"))
-    for number, check in (("W005", host.broker()), ("W006", containers.engine())):
+    results = run_checks({"redis": host.broker, "docker": containers.engine})
+    for number, check in zip(("W005", "W006"), results, strict=True):
         if not check.ok:
             text = f"{check.name}: {check.detail}; {check.cost}"
             found.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections.abc import Callable
@@ -10,6 +11,8 @@ from django.conf import settings
 
 from node.logger.rules.spans import measured
 from workers.executors.base import Availability, Executor
+
+logger = logging.getLogger(__name__)
 
 BIND_VARIABLE = "DMS_PORTS_BIND"
 BIND_DEFAULT = ""  # the engine then uses all IPv4 and IPv6 addresses, or those that its owner has set
@@ -81,4 +84,12 @@ def container_name(executor: str, node_did: str, execution_id: str) -> str:
 
 def availability_report(node_did: str = "") -> dict[str, Availability]:
     """Return for each executor whether it can be used here, and if not, why."""
-    return {name: executor.availability() for name, executor in executors(node_did).items()}
+    report = {}
+    for name, executor in executors(node_did).items():
+        try:
+            report[name] = executor.availability()
+        except Exception as error:
+            logger.exception("checking the executor %s", name)
+            detail = f"the check crashed: {type(error).__name__}: {error}"
+            report[name] = Availability(False, detail, "report this as a bug, with the worker's log")
+    return report

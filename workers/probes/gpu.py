@@ -29,8 +29,16 @@ def gpus(library: Any = None, drm: Path = DRM) -> tuple[GpuUse, ...]:
 
     `library` replaces `pynvml` in tests.
     """
-    found = list(_nvidia(library))
-    found += _sysfs(drm, 1 + max((use.gpu.index or 0 for use in found), default=-1))
+    found: list[GpuUse] = []
+    # A broken driver must not hide the rest of the hardware.
+    try:
+        found += _nvidia(library)
+    except Exception:
+        logger.exception("detecting NVIDIA GPUs")
+    try:
+        found += _sysfs(drm, 1 + max((use.gpu.index or 0 for use in found), default=-1))
+    except Exception:
+        logger.exception("detecting AMD and Intel GPUs")
     return tuple(found)
 
 

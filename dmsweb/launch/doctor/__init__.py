@@ -6,8 +6,6 @@ network beyond this machine.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from dmsweb.home import Home
 from dmsweb.launch.doctor import (
     containers,
@@ -20,31 +18,32 @@ from dmsweb.launch.doctor import (
     sandbox,
     upgrade,
 )
-from dmsweb.launch.doctor.check import Check
+from dmsweb.launch.doctor.check import Check, Diagnostic, run_checks
 
 
 def examine(home: Home) -> list[Check]:
     """Run every check."""
-    checks: list[Callable[[], Check | None]] = [
-        host.python,
-        host.broker,
-        lambda: host.disk(home),
-        lambda: host.port(home),
-        host.memory,
-        lambda: host.priority(home),
-        host.clock,
-        host.proxy,
-        host.retired_settings,
-        containers.engine,
-        containers.limits,
-        containers.networks,
-        containers.abilities,
-        programs.for_networks,
-        sandbox.user_namespaces,
-        sandbox.sandbox,
-        machines.emulator,
-        gpu.toolkit,
-        network.packages,
-        identity.provider,
-    ]
-    return [found for check in checks if (found := check())] + upgrade.following(home)
+    diagnostics: dict[str, Diagnostic] = {
+        "python": host.python,
+        "redis": host.broker,
+        "disk": lambda: host.disk(home),
+        "ports": lambda: host.port(home),
+        "memory": host.memory,
+        "priority": lambda: host.priority(home),
+        "clock": host.clock,
+        "proxy": host.proxy,
+        "settings": host.retired_settings,
+        "docker": containers.engine,
+        "limits": containers.limits,
+        "networks": containers.networks,
+        "engine": containers.abilities,
+        "network_programs": programs.for_networks,
+        "user_namespaces": sandbox.user_namespaces,
+        "sandbox": sandbox.sandbox,
+        "vm": machines.emulator,
+        "gpu": gpu.toolkit,
+        "libp2p": network.packages,
+        "oidc": identity.provider,
+        "upgrade": lambda: upgrade.following(home),
+    }
+    return run_checks(diagnostics)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Sequence
+import traceback
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -27,6 +28,31 @@ class Check:
 
     def document(self) -> dict[str, Any]:
         return asdict(self)
+
+
+Diagnostic = Callable[[], Check | list[Check] | None]
+
+
+def run_checks(diagnostics: Mapping[str, Diagnostic]) -> list[Check]:
+    """Run the diagnostics. One that crashes becomes a failed check with its name, which never prevents a start."""
+    checks: list[Check] = []
+    for name, diagnostic in diagnostics.items():
+        try:
+            result = diagnostic()
+        except Exception as error:  # noqa: BLE001 - reported as the result
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            result = Check(
+                name,
+                False,
+                f"the check crashed: {type(error).__name__}: {error}",
+                "it is not known whether this works",
+                f"report this as a bug; it was raised at {frame.filename}:{frame.lineno}",
+            )
+        if isinstance(result, Check):
+            checks.append(result)
+        elif result:
+            checks.extend(result)
+    return checks
 
 
 def tried(command: Sequence[str]) -> str | None:

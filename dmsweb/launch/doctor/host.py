@@ -32,13 +32,13 @@ TIME_ERROR = 5
 def python() -> Check:
     """Check the version of Python."""
     version = platform.python_version()
-    tested = (3, 11) <= sys.version_info[:2] <= (3, 13)
+    tested = (3, 11) <= sys.version_info[:2] <= (3, 14)
     return Check(
         "python",
         tested,
         f"Python {version}",
         "" if tested else "this version is not tested",
-        "" if tested else "use Python 3.11, 3.12 or 3.13",
+        "" if tested else "use Python 3.11 to 3.14",
     )
 
 

@@ -171,7 +171,7 @@ def test_no_sandbox_says_which_step_failed(monkeypatch: pytest.MonkeyPatch, tmp_
 
 
 def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Namespaces alone are no sandbox: the executor refuses to run anything without limits."""
+    """Root runs nothing without control groups, and other users run only the work of their own site."""
 
     def none(*_: object, **__: object) -> None:
         raise cgroups.GroupsLacking("no part of it is delegated to this user")

@@ -1,0 +1,43 @@
+"""A diagnostic that crashes is one failed check, and the others still run."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dmsweb.home import Home
+from dmsweb.launch.doctor import examine, sandbox
+from workers.executors import registry
+from workers.executors.base import Availability
+from workers.probes import gpu
+
+
+def crash(*_: object) -> None:
+    raise AttributeError("no such call")
+
+
+def test_doctor_reports_crash_and_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sandbox, "sandbox", crash)
+    checks = {check.name: check for check in examine(Home(tmp_path))}
+    assert [name for name, check in checks.items() if "crashed" in check.detail] == ["sandbox"]
+    assert "AttributeError: no such call" in checks["sandbox"].detail
+    assert not checks["sandbox"].ok and not checks["sandbox"].needed
+    assert "gpu" in checks
+
+
+def test_worker_reports_other_executors(monkeypatch: pytest.MonkeyPatch) -> None:
+    executors = {
+        "process": SimpleNamespace(availability=crash),
+        "docker": SimpleNamespace(availability=lambda: Availability(True)),
+    }
+    monkeypatch.setattr(registry, "executors", lambda _: executors)
+    report = registry.availability_report()
+    assert report["docker"].available and not report["process"].available
+    assert "no such call" in report["process"].detail
+
+
+@pytest.mark.parametrize("detector", ["_nvidia", "_sysfs"])
+def test_gpu_detection_logs_crash(detector: str, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+    monkeypatch.setattr(gpu, detector, crash)
+    gpu.gpus()
+    assert "no such call" in caplog.text
