@@ -16,6 +16,8 @@ from pathlib import Path
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from dmsweb.testbed.shell import ip, run, within
 from node.actors.rules.envelope import Envelope
@@ -24,7 +26,6 @@ from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running
 
-pytest.importorskip("libp2p")
 pytestmark = pytest.mark.xdist_group("libp2p")
 PUBLIC = "203.0.113.{}"
 PORT = 9000

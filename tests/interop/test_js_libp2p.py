@@ -17,6 +17,8 @@ from typing import Any
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.launch.assets import npm_ci
 from node.actors.rules.envelope import Envelope, compose

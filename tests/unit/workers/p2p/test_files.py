@@ -8,6 +8,9 @@ import socket
 from dataclasses import replace
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 
 from capabilities.rules.numbers import NUMBERS

@@ -9,8 +9,11 @@ import sys
 import time
 from collections import Counter
 
-import psutil
 import pytest
+
+pytest.importorskip("libp2p")
+
+import psutil
 
 from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope

@@ -8,6 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.api.actor import take
 from node.actors.rules.envelope import Envelope
@@ -18,7 +20,6 @@ from tests.unit.node.host_seen import host_sees
 from tests.unit.workers.p2p.running import allowed, gossiping, running
 from workers.transport.libp2p import Libp2p
 
-pytest.importorskip("libp2p")
 pytestmark = [
     pytest.mark.xdist_group("libp2p"),
     pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),

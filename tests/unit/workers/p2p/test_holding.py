@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 
 from capabilities.rules.numbers import NUMBERS

@@ -7,6 +7,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 from trio.testing import MockClock
 

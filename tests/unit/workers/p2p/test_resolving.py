@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.unit.workers.p2p.running import Running, noted, running
 
-pytest.importorskip("libp2p")
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
 pytestmark = pytest.mark.xdist_group("libp2p")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import running
 
-pytest.importorskip("libp2p")
 pytestmark = pytest.mark.xdist_group("libp2p")
 
 

@@ -6,16 +6,17 @@ import threading
 import time
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from node.network.admission import DEPLOYMENT, HELLO, REVOCATION, STATUS
 from tests.support.services import PATIENCE_S, wait_for
+from workers.p2p.loop.broadcasts.gossip import Waiting
 from workers.p2p.site import PacedCall
-
-pytest.importorskip("libp2p")
-from workers.p2p.loop.broadcasts.gossip import Waiting  # noqa: E402
 
 
 def taken(waiting: Waiting, count: int) -> list[tuple[bytes, str]]:
