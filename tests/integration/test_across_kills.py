@@ -23,6 +23,7 @@ from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import loaded
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
 from tests.support.history import runs_on, twice
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
@@ -38,7 +39,10 @@ CHOSEN = [
     ("link", "Running"),
     ("link", "ShuttingDown"),
 ]
-CASES = [(who, phase) for phase in PHASES for who in WHO] if os.environ.get("DMS_KILLS") == "all" else CHOSEN
+if os.environ.get("DMS_KILLS") == "all":
+    CASES = [(who, phase) for phase in PHASES for who in WHO]
+else:
+    CASES = rotate(CHOSEN, 3, others=pytest.mark.soak)
 Answer = subprocess.CompletedProcess[str]
 ENDS = {"Running", "Failed", "Completed"}
 

@@ -25,6 +25,7 @@ from dmsweb.testbed import site as machines
 from dmsweb.testbed.state import loaded
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, where, written
 from tests.integration.test_across_changes import containers, places
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
@@ -49,11 +50,12 @@ TAKE_OVER = {
 PATIENCE_S = 240
 
 
-def cases(phases: dict[str, str]) -> list[tuple[str, str]]:
-    """Return each phase with one victim, and each victim with a phase; with DMS_KILLS=all, every pair."""
+def cases(phases: dict[str, str]) -> list[Any]:
+    """Return each phase with one victim, and each victim with a phase, in rotation; with DMS_KILLS=all, every pair."""
     if os.environ.get("DMS_KILLS") == "all":
         return [(who, phase) for phase in phases for who in WHO]
-    return [(WHO[n % len(WHO)], list(phases)[n % len(phases)]) for n in range(max(len(WHO), len(phases)))]
+    pairs = [(WHO[n % len(WHO)], list(phases)[n % len(phases)]) for n in range(max(len(WHO), len(phases)))]
+    return rotate(pairs, 1, others=pytest.mark.soak)
 
 
 class Shop:

@@ -12,9 +12,13 @@ from hypothesis import strategies as st
 from bench.chaos import storm
 from bench.chaos_plan import ENGINE, KINDS, PROCESSES, ROUND_S, WIPE, plan
 from deployments.spec.ensemble.parse import parse
+from tests.support.examples import is_soak, search_seed
 from tests.support.require import require
+from tests.support.rotation import rotate
 
-SEED = 1
+SEED = search_seed() + 1
+# It takes two rounds to end the engine in both ways.
+ROUNDS = 3 if is_soak() else 2
 
 
 @given(st.integers(0, 2**32), st.integers(1, 4), st.integers(1, 40))
@@ -44,17 +48,19 @@ def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
 
 @pytest.mark.xdist_group("own-engine")
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("processes", "faults"), [(1, 18), (2, 24)])
+@pytest.mark.parametrize(
+    ("processes", "faults_per_round"), rotate([(1, 6), (2, 8)], 1, others=pytest.mark.soak)
+)
 def test_nothing_acknowledged_is_lost(
-    processes: int, faults: int, capsys: pytest.CaptureFixture[str]
+    processes: int, faults_per_round: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("docker", "root", "assets", "bwrap"):
         require(name)
     said: list[str] = []
-    report = storm(plan(SEED, processes=processes), said.append)
+    report = storm(plan(SEED, rounds=ROUNDS, deployments=10 * ROUNDS, processes=processes), said.append)
     with capsys.disabled():
         print("\n" + "\n".join(report.lines()))
     assert report.faults == []
-    assert report.acknowledged == 30
-    assert len(report.injected) == faults
+    assert report.acknowledged == 10 * ROUNDS
+    assert len(report.injected) == faults_per_round * ROUNDS
     assert report.looks > 50

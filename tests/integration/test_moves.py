@@ -21,6 +21,7 @@ from dmsweb.testbed.state import loaded
 from tests.integration.test_across import held, status
 from tests.integration.test_transfers import folders
 from tests.support.history import runs_on, twice
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from tests.support.trees import MIB
@@ -47,7 +48,10 @@ CHOSEN = [
     ("target", "start"),
     ("target's engine", "start"),
 ]
-CASES = [(who, phase) for phase in PHASES for who in WHO] if os.environ.get("DMS_KILLS") == "all" else CHOSEN
+if os.environ.get("DMS_KILLS") == "all":
+    CASES = [(who, phase) for phase in PHASES for who in WHO]
+else:
+    CASES = rotate(CHOSEN, 3, others=pytest.mark.soak)
 
 
 @dataclass
@@ -140,6 +144,7 @@ def journal(idle: Bed, tmp_path: Path) -> Iterator[Journal]:
     wait_for(lambda: [held(site) for site in idle.sites] == before, what="empty ledgers", timeout_s=90)
 
 
+@pytest.mark.ci
 def test_a_service_moves_to_another_provider_and_home_with_its_volumes(journal: Journal) -> None:
     home, first, second = journal.bed.sites
     for source, target in ((first, second), (second, home)):

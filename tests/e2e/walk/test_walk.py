@@ -14,14 +14,21 @@ import pytest
 from tests.e2e.walk.sites import two_sites
 from tests.e2e.walk.steps import STEPS, Step
 from tests.e2e.walk.walker import Walker
+from tests.support.examples import is_soak, search_length, search_seed
 
 CHOSEN = os.environ.get("DMS_WALK")
-WALKS = [tuple(map(int, CHOSEN.split(":")))] if CHOSEN else [(seed, 100) for seed in range(1, 6)]
+if CHOSEN:
+    WALKS = [tuple(map(int, CHOSEN.split(":")))]
+elif is_soak():
+    WALKS = [(search_seed() + number, 100) for number in range(1, 6)]
+else:
+    WALKS = [(search_seed() + 1, search_length(500))]
 # Most steps are of one person, because faults need several verbs on one thing.
 SHARES = (6, 1, 2)
 
 
 def walk(folder: Path, seed: int, steps: int) -> None:
+    print(f"# DMS_WALK={seed}:{steps}")
     taken: Counter[Step] = Counter()
     with two_sites(folder) as sites:
         walker = Walker(sites, seed)
@@ -37,11 +44,12 @@ def walk(folder: Path, seed: int, steps: int) -> None:
     assert walker.done >= steps / 2, "a site that refuses everything loses nothing"
 
 
+@pytest.mark.ci
 def test_a_short_walk_keeps_the_three_rules(tmp_path: Path) -> None:
     walk(tmp_path, 0, 12)
 
 
 @pytest.mark.timeout(1_800)
-@pytest.mark.parametrize(("seed", "steps"), WALKS)
+@pytest.mark.parametrize(("seed", "steps"), WALKS, ids=range(len(WALKS)))
 def test_a_long_walk_keeps_the_three_rules(tmp_path: Path, seed: int, steps: int) -> None:
     walk(tmp_path, seed, steps)

@@ -31,8 +31,11 @@ from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status, UpdateState
 from deployments.rules.versions import Wanted
 from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
+from tests.support.examples import search_length, search_seed
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
+
+pytestmark = pytest.mark.slow
 
 # Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
 PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
@@ -424,12 +427,23 @@ def _tell(step: Step) -> None:
 
 
 @pytest.mark.parametrize(
-    "count", [20, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
+    ("count", "random_seed"),
+    [
+        pytest.param(20, 20261227, id="20"),
+        pytest.param(
+            search_length(1_000),
+            search_seed(),
+            id="search",
+            marks=[pytest.mark.long, pytest.mark.timeout(1_800)],
+        ),
+    ],
 )
 @pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves])
-def test_the_engine_keeps_its_rules_in_any_order(machine: type[AnyOrder], count: int) -> None:
+def test_the_engine_keeps_its_rules_in_any_order(
+    machine: type[AnyOrder], count: int, random_seed: int
+) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
-    run_state_machine_as_test(seed(20261227)(machine), settings=tried)
+    run_state_machine_as_test(seed(random_seed)(machine), settings=tried)
 
 
 def test_it_is_not_running_once_all_has_failed_that_an_update_could_not_take_back() -> None:

@@ -22,12 +22,12 @@ from django.test import Client
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi import checks
 
-from tests.support.examples import examples, tries_all
+from tests.support.examples import is_soak, search_length, search_seed, tries_all
 from tests.support.require import ROOT
 from tests.unit.dmsweb.generated import Rows, content_of, rows_of_every_kind, sealed
 from tests.unit.dmsweb.test_access_matrix import undone
 
-pytestmark = pytest.mark.django_db(databases="__all__")
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))
 CHECKS = [
     checks.status_code_conformance,
@@ -35,8 +35,8 @@ CHECKS = [
     checks.response_headers_conformance,
     checks.response_schema_conformance,
 ]
-SEED = int(os.environ.get("DMS_API_SEED", "1"))
-SLICES = 24
+SEED = int(os.environ.get("DMS_API_SEED", search_seed()))
+SLICES = 24 if is_soak() else 6
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
     "string": [
@@ -134,7 +134,7 @@ def operations() -> list[Any]:
 
 @pytest.fixture(params=range(SLICES))
 def some_operations(request: pytest.FixtureRequest) -> list[Any]:
-    """A slice of the operations, so that the processes of a run share a long test."""
+    """A slice of the operations, so that no single test takes many minutes."""
     return all_operations()[request.param :: SLICES]
 
 
@@ -213,7 +213,7 @@ def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, some_ope
         asked += [(operation, {name: edge}, {}, base) for name in keys for edge in EDGES["string"]]
         asked += [(operation, keys, one, base) for one in at_the_edges(query, {})]
         asked += [(operation, keys, {}, one) for one in at_the_edges(body, base)]
-    for one in random.Random(SEED).sample(asked, examples(len(asked))):
+    for one in random.Random(SEED).sample(asked, search_length(len(asked))):
         judge.send(*one)
     assert judge.told() == "", judge.told()
 
@@ -223,12 +223,12 @@ def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, some_ope
 def test_no_generated_request_fails_the_site(
     judge: Judge, some_operations: list[Any], mode: GenerationMode
 ) -> None:
-    for operation in some_operations:
+    # A short search takes fewer operations, not fewer examples: the first examples are the trivial ones.
+    chosen = random.Random(f"{SEED} {mode}").sample(some_operations, search_length(len(some_operations)))
+    for operation in chosen:
         _generate(judge, operation, mode)
     assert judge.told() == "", judge.told()
-    with_members = {
-        one.label for one in some_operations if any(schema.get("properties") for schema in described(one))
-    }
+    with_members = {one.label for one in chosen if any(schema.get("properties") for schema in described(one))}
     assert with_members <= {label for label, _ in judge.statuses}
 
 

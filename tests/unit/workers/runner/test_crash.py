@@ -20,7 +20,7 @@ from deployments.models import Allocation
 from node.outside import OUTSIDE
 from node.pages import live
 from tests.support import runner as run
-from tests.support.examples import examples, tries_all
+from tests.support.examples import search_length, search_seed, tries_all
 from tests.unit.deployments import world
 from tests.unit.workers.runner.crash.life import Life
 from tests.unit.workers.runner.crash.points import given_time, in_memory
@@ -30,10 +30,10 @@ from workers.executors import registry
 from workers.runner import ending, reconciliation
 
 # Its worlds are copies of a database in memory.
-pytestmark = pytest.mark.sqlite
-LIVES = int(os.environ.get("DMS_CRASH_LIVES", examples(9)))
+pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
+LIVES = int(os.environ.get("DMS_CRASH_LIVES", search_length(9)))
 POINTS_MAX = int(os.environ.get("DMS_CRASH_POINTS", "4"))
-SEED = int(os.environ.get("DMS_CRASH_SEED", "0"))
+SEED = int(os.environ.get("DMS_CRASH_SEED", search_seed()))
 STEPS = 40
 KINDS = {
     *("a commit", "a write", "a wake-up", "a network made", "a creation", "a start", "a stop", "a kill"),

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 import pytest
 from django.db import transaction
 from django.utils import timezone
-from hypothesis import given, settings
+from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from deployments.billing.cost.rules.spans import Span, month_of
@@ -19,12 +19,12 @@ from deployments.billing.cost.selectors import spent
 from deployments.billing.cost.services import meter, statements
 from deployments.models import Allocation, Charge, Statement
 from node.models import Peer
-from tests.support.examples import tries_all
+from tests.support.examples import search_length, search_seed, tries_all
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY, Partner
 from tests.unit.deployments.played_site import CHANGING, reports, running, take_work
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NAMES = ("one", "two")
 # Messages expire after so many seconds, so sites whose clocks differ by more hear nothing of each other.
 SKEW_S = 30
@@ -105,7 +105,8 @@ def test_no_second_is_charged_twice_or_lost(machine, here, there):
     assert Allocation.objects.count() == 4
     begin = machine.true
 
-    @settings(max_examples=500 if tries_all() else 25, deadline=None)
+    @seed(search_seed())
+    @settings(max_examples=search_length(500) if tries_all() else 25, deadline=None)
     @given(st.lists(STEP, min_size=4, max_size=10))
     def check(steps):
         events = [event for step in steps for event in step]
