@@ -12,12 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from bench.compose.base import install_packages
+from tests.support.builds import copy_debian_root
 from tests.support.require import ROOT, require
 from tests.support.wheel import listed_versions, locked_versions, wheel_build
 
 pytestmark = pytest.mark.timeout(1800)
 
-PACKAGES = "ca-certificates,git,pipx,python3,python3-venv"
+PACKAGES = ("ca-certificates", "git", "pipx", "python3", "python3-venv")
 CERTIFICATES = "etc/ssl/certs/ca-certificates.crt"
 SOCKET = Path("/var/run/docker.sock")
 # What a shell of this machine may have that means nothing there.
@@ -69,11 +71,9 @@ def bare() -> Iterator[Bare]:
     folder = Path(tempfile.mkdtemp(prefix="dms-bare-"))
     root = folder / "root"
     folder.chmod(0o755)
-    # What debootstrap mounts below the new root must be gone before somebody deletes it.
-    command = ["unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={PACKAGES}"]
     try:
-        done = subprocess.run([*command, "bookworm", str(root)], capture_output=True, text=True)
-        assert done.returncode == 0, done.stdout[-3000:]
+        copy_debian_root(root)
+        install_packages(root, PACKAGES)
         for name in ("etc/resolv.conf", "etc/hosts", CERTIFICATES):
             (root / name).write_bytes(Path("/", name).read_bytes())
         for setting in (

@@ -1,4 +1,4 @@
-"""Three public compose files keep every row through restarts of the site and of the engine, a full machine, and a new
+"""Public compose files keep every row through restarts of the site and of the engine, a full machine, and a new
 version. Their databases are real; `bench.compose` builds their images."""
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import docker
 import pytest
 
 from bench.compose import base, images, names
+from tests.support.builds import build_debian_image
+from tests.support.examples import is_soak
 from tests.support.own_engine import OwnEngine, own_engine
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -22,12 +24,13 @@ from tests.support.site import Site, running_site
 
 pytestmark = [pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(3600)]
 
-# A database with its application, one with health checks, one with files beside it: who counts its starts, and where.
+# A database with its application, and one with files beside it: who counts its starts, and where.
 COUNTED = {
     "wordpress": ("wordpress", 80),
-    "airflow": ("airflow-webserver", 8080),
     "docker-elk": ("elasticsearch", 9200),
 }
+if is_soak():  # the largest file, with health checks
+    COUNTED["airflow"] = ("airflow-webserver", 8080)
 BESIDE = (
     "elasticsearch/config/elasticsearch.yml",
     "logstash/config/logstash.yml",
@@ -38,11 +41,11 @@ WAIT_S = 300
 
 @pytest.fixture(scope="module")
 def engine() -> Iterator[OwnEngine]:
-    """An engine that has the images of the three files."""
+    """An engine that has the images of the files."""
     require("debootstrap")
     require("shared")
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
-    tag = base.build()
+    tag = build_debian_image()
     with own_engine(folder) as made:
         packed = subprocess.Popen(["docker", "save", tag], stdout=subprocess.PIPE)
         subprocess.run(["docker", "--host", made.address, "load"], stdin=packed.stdout, check=True)

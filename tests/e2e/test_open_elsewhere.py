@@ -106,9 +106,11 @@ def postgres() -> Iterator[str]:
         "EXPOSE 5432",
         f"CMD {json.dumps(['sh', '-c', f'echo host all all all trust >/tmp/hba; {start}'])}",
     ]
-    engine.api.import_image_from_data(layer.tar(), repository="dms-test/postgres", tag="1", changes=changes)
-    yield "dms-test/postgres:1"
-    engine.images.remove("dms-test/postgres:1", force=True)
+    engine.api.import_image_from_data(
+        layer.tar(), repository="dms-test/remote-postgres", tag="1", changes=changes
+    )
+    yield "dms-test/remote-postgres:1"
+    engine.images.remove("dms-test/remote-postgres:1", force=True)
     engine.close()
 
 

@@ -51,16 +51,17 @@ def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> Layer:
 def image(tag: str, folder: Path, dockerfile: str, *programs: str) -> Iterator[str]:
     """Build an image from a folder, with these programs of the machine. At the end, nothing of it is left."""
     layer = layer_for([folder], programs)
-    (folder / "Dockerfile").write_text(f"FROM dms-test/machine-of-programs:1\n{dockerfile}")
+    base = f"{tag}-base"  # other tests build on the same engine meanwhile
+    (folder / "Dockerfile").write_text(f"FROM {base}\n{dockerfile}")
     engine = client()
     engine.api.timeout = PATIENCE_S
     try:
-        engine.api.import_image_from_data(layer.tar(), repository="dms-test/machine-of-programs", tag="1")
+        engine.api.import_image_from_data(layer.tar(), repository=base)
         engine.images.build(path=str(folder), tag=tag, rm=True, pull=False)
         shutil.rmtree(folder)
         yield tag
     finally:
-        for name in (tag, "dms-test/machine-of-programs:1"):
+        for name in (tag, base):
             if engine.images.list(name):
                 engine.images.remove(name, force=True)
         engine.close()

@@ -13,7 +13,7 @@ import docker
 from docker.errors import DockerException
 from requests import RequestException
 
-from bench.compose import base
+from tests.support.builds import build_debian_image
 from tests.support.guest import kernel_of
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
@@ -98,7 +98,7 @@ def _disk(folder: Path, release: str) -> Path:
     root, disk = folder / "root", folder / "disk"
     root.mkdir()
     with closing(docker.from_env(timeout=600)) as client:
-        container = client.containers.create(base.build(TAG, PACKAGES, SETTINGS), "true")
+        container = client.containers.create(build_debian_image(TAG, PACKAGES, SETTINGS), "true")
         try:
             subprocess.run(["docker", "export", "--output", folder / "files", container.id], check=True)
         finally:

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import docker
 
-from bench.compose import base, images
+from bench.compose import images
+from tests.support.builds import build_debian_image
 from tests.support.require import ROOT, require
 
 # No more than the public image of Python has, so that the Dockerfile must install whatever else the product calls.
@@ -34,7 +35,7 @@ def build() -> dict[str, str]:
     with closing(docker.from_env(timeout=600)) as client:
         for variable, public in re.findall(r"\$\{(POSTGRES_IMAGE|REDIS_IMAGE):-([^}]+)\}", text):
             found[variable] = f"dms-test/{public}"
-            images.build(client, base.build(), public, set(), tag=found[variable])
+            images.build(client, build_debian_image(), public, set(), tag=found[variable])
         client.images.build(fileobj=_trusting(), custom_context=True, tag=BASE, rm=True)
     command = [
         "docker",
@@ -55,7 +56,9 @@ def build() -> dict[str, str]:
 def _trusting() -> io.BytesIO:
     """Return the context of a Debian with Python whose pip and npm trust the certificates that this machine trusts."""
     files = {
-        "Dockerfile": TRUSTING.format(debian=base.build("dms-test/debian-python:1", PYTHON, CLEAN)).encode(),
+        "Dockerfile": TRUSTING.format(
+            debian=build_debian_image("dms-test/debian-python:1", PYTHON, CLEAN)
+        ).encode(),
         "machine.crt": Path(ssl.get_default_verify_paths().cafile).read_bytes(),
     }
     context = io.BytesIO()

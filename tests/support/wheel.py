@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,17 +11,22 @@ from pathlib import Path
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from tests.support.builds import build_once
 from tests.support.require import ROOT, require
 
 
 def wheel_build(folder: Path) -> Path:
-    """Build the package into `folder` with the packages of the tests, and return its file."""
+    """Copy the wheel into `folder` and return the copy. A run builds it once, with the packages of the tests."""
     require("assets")
+    (wheel,) = build_once("wheel", _build_wheel).glob("*.whl")
+    return Path(shutil.copy(wheel, folder / wheel.name))
+
+
+def _build_wheel(folder: Path) -> None:
     offline = ["--no-deps", "--no-index", "--no-build-isolation"]
     command = [sys.executable, "-m", "pip", "wheel", *offline, "--wheel-dir", str(folder), str(ROOT)]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr[-3000:]
-    return next(folder.glob("*.whl"))
 
 
 def locked_versions(*locks: str) -> dict[str, str]:

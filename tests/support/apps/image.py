@@ -14,6 +14,7 @@ from pathlib import Path
 from docker import DockerClient
 
 from tests.support.apps.installed import Installed
+from tests.support.builds import build_lock
 from tests.support.engine import client
 from tests.support.programs import PATIENCE_S, layer_for, script
 
@@ -67,7 +68,10 @@ class Image:
         """Make sure that an engine has the image, by default that of the tests. Return its name."""
         program = self.official.rpartition("/")[2].partition(":")[0]
         name = f"dms-test/{program}:{hashlib.sha256(repr(self).encode()).hexdigest()[:12]}"
-        with closing(DockerClient(engine_address) if engine_address else client()) as engine:
+        with (
+            build_lock(name),
+            closing(DockerClient(engine_address) if engine_address else client()) as engine,
+        ):
             engine.api.timeout = PATIENCE_S
             if not engine.images.list(name):
                 self._lay_out(engine, self._import(engine), name)
