@@ -18,6 +18,7 @@ from tests.e2e.working import call, deploy, ensemble, info, kill, onboard_when_f
 from tests.support.apps.editors import CODE_SERVER, JUPYTERLAB
 from tests.support.apps.installed import GGUF_FILE
 from tests.support.apps.models import LLAMA_CPP
+from tests.support.apps.uses import Editor, unless_in_rotation
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
@@ -72,6 +73,7 @@ def test_a_notebook_stays_awake_for_its_cell_and_wakes_at_its_link(browser):
         assert is_asleep(site, key) and timeline(site, key).count("woke it") == 1
 
 
+@unless_in_rotation(Editor, pytest.mark.soak)
 def test_an_open_tab_of_code_server_neither_keeps_it_awake_nor_wakes_it(browser):
     editor = ensemble(
         ["--auth", "none", "--bind-addr", "0.0.0.0:8080", "/tmp"], image=CODE_SERVER.build(), disk="1GiB"

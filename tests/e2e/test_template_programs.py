@@ -14,7 +14,7 @@ from tests.e2e.working import onboard_when_free, reached, shut_down
 from tests.support.apps.editors import CODE_SERVER
 from tests.support.apps.models import OLLAMA, OPEN_WEBUI
 from tests.support.apps.science import PYTORCH
-from tests.support.apps.uses import QUESTION, Chat
+from tests.support.apps.uses import QUESTION, Chat, Editor, unless_in_rotation
 from tests.support.site import Site
 
 pytestmark = pytest.mark.timeout(1800)
@@ -77,6 +77,7 @@ def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> 
     return tab
 
 
+@unless_in_rotation(Editor, pytest.mark.soak)
 def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor) -> None:
     made = deployed(window, "VS Code", {"Image": CODE_SERVER.build()})
     reached(site, made, "Running")
@@ -116,6 +117,7 @@ def test_a_training_goes_on_from_its_checkpoint(site: Site, window: Visitor, tmp
     assert (tmp_path / "fit.txt").read_text() == "3.00 1.00 True\n"
 
 
+@unless_in_rotation(Chat, pytest.mark.soak)
 def test_the_chat_page_talks_to_ollama(site: Site, window: Visitor) -> None:
     onboard_when_free(site, "--cpu", "1.5")
     fields = {"Name": Chat.template, "Cores": "0.5", "Memory in GiB": "1", "Disk in GiB": "1"}

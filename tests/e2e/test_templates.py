@@ -14,10 +14,11 @@ from deployments.spec.template.library import templates
 from deployments.spec.template.rules import FOLDER, fill
 from tests.e2e.working import info, leave_nothing, onboard_when_free
 from tests.support.apps.image import Image
-from tests.support.apps.uses import PASSWORD, USES, Use
+from tests.support.apps.uses import PASSWORD, USES, USES_PER_RELEASE, Use
 from tests.support.engine import client
 from tests.support.programs import PATIENCE_S
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -41,7 +42,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         yield running
 
 
-@pytest.fixture(params=USES, ids=lambda kind: kind.template)
+@pytest.fixture(
+    params=rotate(USES, USES_PER_RELEASE, others=pytest.mark.soak), ids=lambda kind: kind.template
+)
 def use(request: pytest.FixtureRequest, site: Site) -> Iterator[Use]:
     yield request.param(site)
     # pytest shows this if the test has failed.

@@ -21,13 +21,15 @@ import yaml
 from tests.e2e.working import onboard_when_free
 from tests.support import shop_images
 from tests.support.engine import client
+from tests.support.examples import is_soak
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.shop_images import BASE, DATABASE, POSTGRES
 from tests.support.site import Site, running_site
 from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
-UPDATES = 20
+UPDATES = 20 if is_soak() else 5
 REQUESTS_PER_S = 50
 WAIT_S = 300
 DOCKERFILE = f"""FROM {BASE}
@@ -148,7 +150,9 @@ def bad_versions(project: Project) -> Iterator[tuple[dict[str, Any], str]]:
     yield project.apply(0, cpus=900), "900 cores needed"
 
 
-@pytest.mark.parametrize("orchestrator", [1, 0], ids=["here", "on a provider"])
+@pytest.mark.parametrize(
+    "orchestrator", rotate([1, 0], 1, others=pytest.mark.soak), ids=["here", "on a provider"]
+)
 def test_no_request_fails_and_no_order_is_lost(
     sites: tuple[Site, Site], tmp_path: Path, orchestrator: int
 ) -> None:

@@ -1,4 +1,4 @@
-"""A site of three hosts under real Patroni, beside another site. Each host is lost in turn while people work."""
+"""A site of three hosts under real Patroni, beside another site. Hosts are lost in turn while people work."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from dmsweb.testbed.rules.plan import MACHINE, PORT
 from dmsweb.testbed.state import loaded
 from tests.e2e.working import IMAGE, ensemble
 from tests.support.backups import S3_KEYS, s3_bucket
+from tests.support.examples import is_soak, search_seed
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
@@ -193,7 +194,7 @@ def site(tmp_path_factory):
         yield cluster
 
 
-def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
+def test_hosts_fall_silent_and_are_killed_while_a_client_deploys(site):
     kept = {host.name: site.service(peer=peer_id(host)) for host in site.hosts}
     here = {"exclude_peers": [peer_id(site.bed.sites[1])]}
     mover = site.ask(
@@ -255,7 +256,11 @@ def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
     with all_the_time(deploy, 6), never_twice(site.bed, mover):
         first = site.primary()
         hosts = sorted(site.hosts, key=lambda host: host is not first)
-        assert [lose(host, how) for host in hosts for how in ("silent", "killed")][0]
+        if is_soak():
+            losses = [(host, how) for host in hosts for how in ("silent", "killed")]
+        else:
+            losses = [(first, "silent"), (hosts[search_seed() % len(hosts)], "killed")]
+        assert [lose(host, how) for host, how in losses][0]
 
     site.ask(f"{DEPLOYMENT}/schedule/pause", ID="tick")
     for key in acknowledged:
@@ -273,7 +278,7 @@ def test_each_host_falls_silent_and_is_killed_while_a_client_deploys(site):
     for key in (*kept.values(), mover):
         site.reached(key, "Running")
         site.ask(f"{DEPLOYMENT}/shutdown", ID=key)
-    assert site.rows("SELECT count(*) > 5 FROM node_notice WHERE kind = 'new_leader'") == [(True,)]
+    assert len(site.rows("SELECT 1 FROM node_notice WHERE kind = 'new_leader'")) >= len(losses)
 
 
 def test_a_leader_that_is_cut_off_stops_and_its_work_moves_without_running_twice(site):

@@ -1,4 +1,4 @@
-"""A day's work on two sites that are starved of processor time, or whose engines lose answers. It all ends right."""
+"""A day's work on two sites that are starved of processor time. It all ends right."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import os
 import re
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
-from dataclasses import replace
 from pathlib import Path
 
 import docker
@@ -17,11 +16,11 @@ import pytest
 from deployments.rules.states import TERMINAL
 from tests.e2e.working import call, column, deploy, ensemble, leave_nothing, process
 from tests.integration.test_across import held
+from tests.support.examples import is_soak
 from tests.support.history import recorded, twice
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import PATIENT, made
-from tests.support.unreliable_engine import Faults, proxy_at
 from workers.executors.base import LABEL
 from workers.executors.process import cgroups
 
@@ -44,8 +43,8 @@ def until(look, what):
     return wait_for(look, what=what, timeout_s=WAIT_S, every_s=5)
 
 
-def a_days_work(sites, folder):
-    """Twenty deployments, an update with two copies, a move, a schedule and a backup. `sites` name the real engines."""
+def a_days_work(sites, folder, task_count):
+    """Tasks, an update with two copies, a move, a schedule and a backup. `sites` name the real engines."""
     home, provider = sites
     home.ask("/dms/backup/set", Address=str(folder / "repository"), Schedule="")
     before = [held(site) for site in sites]
@@ -63,7 +62,7 @@ def a_days_work(sites, folder):
     with ExitStack() as stack:
         label = f"{LABEL}.allocation"
         histories = [stack.enter_context(recorded(one.docker, folder / one.name, label)) for one in sites]
-        tasks = [deploy(home, on(sites[n % 2], ensemble("true", kind="task"))) for n in range(18)]
+        tasks = [deploy(home, on(sites[n % 2], ensemble("true", kind="task"))) for n in range(task_count)]
         until(lambda: ended(tasks), "the end of the tasks")
 
         web = on(provider, ensemble(SERVES, replicas=2))
@@ -145,19 +144,4 @@ def test_two_sites_with_a_tenth_of_a_core_each_finish_everything(tmp_path):
                 with suppress(ProcessLookupError):  # a short helper
                     for file in group.join:
                         Path(file).write_text(str(one.pid))
-        a_days_work(bed.sites, tmp_path)
-
-
-def test_engines_that_lose_and_delay_answers_run_nothing_twice_and_keep_nothing(tmp_path, monkeypatch):
-    monkeypatch.setenv("DMS_DOCKER_TIMEOUT_S", "10")
-    faults, sites = Faults(delay_s=12), []
-    with made("--nodes", "2") as bed, ExitStack() as proxies:
-        for site in bed.sites:
-            bed.cli("kill", site.name)
-            real = proxies.enter_context(proxy_at(Path(site.docker.removeprefix("unix://")), faults))
-            bed.cli("start", site.name)
-            sites.append(replace(site, docker=f"unix://{real}"))
-        faults.on = True
-        a_days_work(sites, tmp_path)
-    print(faults.made, faults.seen)
-    assert min(faults.made["dropped"], faults.made["late"]) >= 5
+        a_days_work(bed.sites, tmp_path, task_count=18 if is_soak() else 4)

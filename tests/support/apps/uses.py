@@ -5,18 +5,20 @@ from __future__ import annotations
 import hashlib
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import httpx
 import psycopg
+import pytest
 from openai import OpenAI
 
 from tests.e2e.test_forward import forwarded
 from tests.support.apps import editors, models, science, servers
 from tests.support.apps.image import Image
 from tests.support.apps.installed import GGUF_FILE, MODEL
+from tests.support.rotation import choose_cases
 from tests.support.site import Site
 
 NOTE = "from the first day"
@@ -267,3 +269,11 @@ class Chat(Use):
 
 
 USES = (Workspace, Pages, Database, Objects, LlamaCpp, Notebook, Editor, Cluster, Experiments, Chat, Vllm)
+USES_PER_RELEASE = 3
+
+
+def unless_in_rotation(use: type[Use], marker: pytest.MarkDecorator) -> Callable[[Any], Any]:
+    """Mark a test unless this run has chosen its template, so that a release installs few programs."""
+    if use in choose_cases(USES, USES_PER_RELEASE):
+        return lambda test: test
+    return marker
