@@ -72,7 +72,8 @@ def proved(site: Site) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("kind", "database"), [("folder", "sqlite"), ("s3", "postgresql"), ("sftp", "sqlite")]
+    ("kind", "database"),
+    [pytest.param("folder", "sqlite", marks=pytest.mark.soak), ("s3", "postgresql"), ("sftp", "sqlite")],
 )
 def test_the_site_comes_back_from_its_repository_and_key_alone(
     kind: str, database: str, tmp_path: Path

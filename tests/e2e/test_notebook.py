@@ -119,7 +119,7 @@ def opened(window: Visitor, deployment: str) -> Page:
     return lab
 
 
-@pytest.mark.parametrize("place", ["here", "on a joined site"])
+@pytest.mark.parametrize("place", [pytest.param("here", marks=pytest.mark.soak), "on a joined site"])
 def test_new_people_work_in_one_notebook(
     sites: tuple[Site, Site], browser: Browser, image: str, place: str
 ) -> None:

@@ -15,7 +15,9 @@ from playwright.sync_api import expect
 from tests.e2e.browser import Visitor
 from tests.e2e.test_secrets_browser import looked_at
 from tests.e2e.working import IMAGE, column, kill, onboard_when_free, replaced
+from tests.support.examples import is_soak
 from tests.support.require import require
+from tests.support.rotation import choose_cases
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
@@ -126,7 +128,8 @@ def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_i
         site.cli("run", *options, *SAY)
         workers = [one["name"] for one in site.processes if one["name"].startswith("worker")]
         assert len(workers) == 2
-        for after_s in (0, 0.02, 0.06, 0.15):
+        delays = (0, 0.02, 0.06, 0.15)
+        for after_s in delays if is_soak() else choose_cases(delays, 2):
             finished(site, "tick", len(runs_of(site, "tick")) + 1)
             time.sleep(every - time.time() % every + after_s)  # until the due second
             for name, pid in [(name, kill(site, name)) for name in workers]:

@@ -21,6 +21,7 @@ from tests.integration.test_across import peer_of, status, where
 from tests.support import shop_images
 from tests.support.remains import private_keys, remains, routers
 from tests.support.require import require
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.executors.base import LABEL
@@ -31,6 +32,8 @@ WAIT_S = 240
 SERVES = ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0"]
 CHECK = {"interval": "30s", "timeout": "10s", "start_period": "2m", "start_interval": "1s"}
 NUMBERS = count()
+# In this order, every second case covers both sites and both kinds.
+KILLS = [("site1", "--engine"), ("site1", "--machine"), ("site2", "--machine"), ("site2", "--engine")]
 
 
 @dataclass
@@ -121,7 +124,7 @@ def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> No
     assert [len(routers(site)) for site in shop.bed.sites] == [1, 1, 0]
 
 
-@pytest.mark.parametrize("number", [0, 1])
+@pytest.mark.parametrize("number", rotate([0, 1], 1, others=pytest.mark.soak))
 def test_it_answers_again_after_a_router_was_killed(shop: Shop, number: int) -> None:
     site = shop.bed.sites[number]
     with closing(docker.APIClient(site.docker)) as engine:
@@ -130,8 +133,7 @@ def test_it_answers_again_after_a_router_was_killed(shop: Shop, number: int) -> 
     shop.works()
 
 
-@pytest.mark.parametrize("what", ["--engine", "--machine"])
-@pytest.mark.parametrize("name", ["site1", "site2"])
+@pytest.mark.parametrize(("name", "what"), rotate(KILLS, 2, others=pytest.mark.soak))
 def test_it_answers_again_after_an_engine_or_a_machine_was_killed(shop: Shop, name: str, what: str) -> None:
     shop.bed.cli("kill", name, what)
     shop.bed.cli("start", name)
@@ -152,7 +154,7 @@ def test_the_timeline_names_a_cut_link_and_it_answers_again_afterwards(shop: Sho
     shop.works()
 
 
-@pytest.mark.parametrize("number", [1, 0])
+@pytest.mark.parametrize("number", rotate([1, 0], 1, others=pytest.mark.soak))
 def test_it_answers_again_after_an_address_has_changed(shop: Shop, number: int) -> None:
     shop.bed.readdress(shop.bed.sites[number])
     shop.works()

@@ -11,6 +11,7 @@ from tests.integration.test_across import peer_of, status
 from tests.integration.test_across_changes import PATIENCE_S, containers, places
 from tests.integration.test_across_updates import bed as bed
 from tests.support.history import Run, runs_on
+from tests.support.rotation import rotate
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
 from workers.executors.base import LABEL
@@ -61,10 +62,8 @@ def runs_since(bed: Bed, since_s: float) -> list[Run]:
     )
 
 
-@pytest.mark.parametrize("sites", [(1, 0, 2), (2, 1, 0)])
-def test_depends_on_holds_between_sites_at_each_start(
-    bed: Bed, tmp_path: Path, sites: tuple[int, ...]
-) -> None:
+@pytest.mark.parametrize("sites", rotate([[1, 0, 2], [2, 1, 0]], 1, others=pytest.mark.soak))
+def test_depends_on_holds_between_sites_at_each_start(bed: Bed, tmp_path: Path, sites: list[int]) -> None:
     began, one = time.time(), bed.sites[0]
     key = deployed(bed, tmp_path, CHAIN.format(*(peer_of(bed.sites[number]) for number in sites)))
     first, second, third = runs_since(bed, began)

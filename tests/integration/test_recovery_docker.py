@@ -165,7 +165,7 @@ def owner(site: Site) -> Client:
     [
         pytest.param(by_policy("one_for_one"), ONE, id="one_for_one"),
         pytest.param(by_policy("one_for_all"), ALL, id="one_for_all"),
-        pytest.param(by_policy("rest_for_one"), REST, id="rest_for_one"),
+        pytest.param(by_policy("rest_for_one"), REST, id="rest_for_one", marks=pytest.mark.soak),
         # The other two strategies are told apart in pure code, by its own tests.
         pytest.param(by_supervisor("RestForOne"), REST, id="RestForOne"),
     ],

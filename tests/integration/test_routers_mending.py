@@ -55,7 +55,9 @@ class Pair:
         return self.mesh.until(self.answers)
 
 
-@pytest.fixture(scope="module", params=["", "cone"], ids=["public", "behind_nat"])
+@pytest.fixture(
+    scope="module", params=[pytest.param("", marks=pytest.mark.soak), "cone"], ids=["public", "behind_nat"]
+)
 def two(request: pytest.FixtureRequest) -> Iterator[World]:
     with world("", request.param) as made:
         yield made
