@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 import tempfile
 from collections.abc import Callable
@@ -19,11 +20,14 @@ from bench import deploy_50, deploy_one, idle, nomad
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
+from capabilities.rules.version import reaches
 from dmsweb.launch.assets import assets
 from dmsweb.testbed.release import unpack
 
-LAST_RELEASE = "6d82045"
-TIME_BAR, MEMORY_BAR, TASK_BAR = 1.15, 1.5, 0.4
+LAST_RELEASE = "037e08d"
+TIME_BAR, MEMORY_BAR = 1.15, 1.5
+# The goal for the processor time of a task refers to releases before 0.4.
+TASK_BAR = 0.4
 TASKS = next(work for work in nomad.WORKS if work.short)
 
 
@@ -40,6 +44,7 @@ def run() -> list[Result]:
             for site in sites:
                 site.onboard()
                 deploy_one.until_running(site)  # builds the image
+            task_bar = TIME_BAR if reaches(_read_version(folder / "code"), "0.4.0") else TASK_BAR
             one = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
             task = _in_turns(sites, TASKS.rounds, _processor_ms)
@@ -47,9 +52,16 @@ def run() -> list[Result]:
     return [
         Result.at_most(TIME_BAR, "release-one", *one, "s"),
         Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
-        Result.at_most(TASK_BAR, "release-task", *task, "ms"),
+        Result.at_most(task_bar, "release-task", *task, "ms"),
         Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),
     ]
+
+
+def _read_version(code: Path) -> str:
+    """Return the version of an unpacked release, or "" if it is too old to have it in today's place."""
+    file = code / "capabilities" / "rules" / "version.py"
+    match = re.search(r'^RELEASE\b.*"(.+)"', file.read_text(), re.MULTILINE) if file.exists() else None
+    return match[1] if match else ""
 
 
 def _fifty(site: BenchSite) -> float:

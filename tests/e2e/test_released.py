@@ -10,25 +10,27 @@ import subprocess
 
 import pytest
 
-from tests.support.releases import V0_1, V0_2, V0_3, kit_of
+from tests.support.releases import V0_3, V0_4, kit_of
 from tests.support.require import ROOT, require
 
 CHECK_S = 1500
 
 
-def test_the_home_of_the_last_release_opens_whole() -> None:
-    check(V0_3, "home")
+@pytest.mark.ci
+@pytest.mark.parametrize("release", [V0_4, V0_3])
+def test_the_home_of_the_last_release_opens_whole(release: str) -> None:
+    """The home of 0.4 has only what is new since 0.3."""
+    check(release, "home")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
 def test_every_other_promise_of_the_last_release_is_kept() -> None:
-    check(V0_3, "restore", "surface", "rest", "cli")
+    check(V0_4, "surface", "rest", "cli")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-@pytest.mark.parametrize("release", [V0_2, V0_1])
-def test_every_promise_of_an_earlier_release_is_kept(release: str) -> None:
-    check(release)
+def test_every_other_promise_of_release_0_3_is_kept() -> None:
+    check(V0_3, "restore", "surface", "rest", "cli")
 
 
 def check(release: str, *parts: str) -> None:

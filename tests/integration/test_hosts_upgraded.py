@@ -1,4 +1,4 @@
-"""A home of release 0.3 becomes the first of three hosts, and its machine is then removed for good."""
+"""A home of an earlier release becomes the first of three hosts, and its machine is then removed for good."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dmsweb.testbed import release
 from tests.e2e.browser import chromium, log_in, visitor
 from tests.e2e.test_site_storage import ran
 from tests.e2e.working import IMAGE, onboard_when_free
-from tests.support.releases import V0_3, source_of
+from tests.support.releases import V0_3, V0_4, source_of
 from tests.support.require import ROOT, require
 from tests.support.services import free_port, postgres_cluster, wait_for
 from tests.support.site import running_site
@@ -30,8 +30,8 @@ SERVICE = f"""services:
 """
 
 
-def start_released(site, code, port):
-    release.unpack(str(source_of(V0_3)), code)
+def start_released(site, commit, code, port):
+    release.unpack(str(source_of(commit)), code)
     environment = {**os.environ, **ALONE, **release.environment(code)}
     through = ("env", "--chdir", str(code))
     started = control.start(
@@ -40,7 +40,9 @@ def start_released(site, code, port):
     assert any("ready" in report for report in started.reports(120))
 
 
-def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(tmp_path):
+# Release 0.3 is the harder case, because it knew neither hosts nor a shared storage.
+@pytest.mark.parametrize("commit", [V0_3, pytest.param(V0_4, marks=pytest.mark.soak)])
+def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(commit, tmp_path):
     for name in ("docker", "assets", "chromium"):
         require(name)
     for folder in ("pages", "storage"):
@@ -50,7 +52,7 @@ def test_tokens_secrets_hooks_uploads_and_logs_outlive_the_first_machine(tmp_pat
     with ExitStack() as stack:
         database = stack.enter_context(postgres_cluster(port=free_port()))
         first, two, three = (stack.enter_context(running_site(ALONE, start=False)) for _ in range(3))
-        start_released(first, tmp_path / "release", port := free_port())
+        start_released(first, commit, tmp_path / "release", port := free_port())
         onboard_when_free(first)
         did, token = first.document["did"], first.token
         first.cli("secrets", "set", "word", stdin="kept")

@@ -16,21 +16,24 @@ from tests.integration.test_across_updates import applied, lines, settles, sprea
 from tests.integration.test_volumes_across import two_people_stay_apart
 from tests.support.history import runs_on, twice
 from tests.support.people import Person
-from tests.support.releases import V0_1, V0_2, V0_3, source_of
+from tests.support.releases import V0_1, V0_2, V0_3, V0_4, source_of
 from tests.support.remains import routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
+# These have the earlier protocol: they replace whole parts, and sign no statements.
+BEFORE_0_3 = (V0_1, V0_2)
+SOAK_0_1, SOAK_0_3 = (pytest.param(commit, marks=pytest.mark.soak) for commit in (V0_1, V0_3))
 
 
-def only_with(*releases: str) -> pytest.MarkDecorator:
+def only_with(*releases: object) -> pytest.MarkDecorator:
     """Name the first releases of the fixture, in its order: pytest groups the tests by the place in this list."""
     return pytest.mark.parametrize("release", releases, indirect=True, scope="module")
 
 
-@pytest.fixture(scope="module", params=[V0_2, V0_1, V0_3])
+@pytest.fixture(scope="module", params=[V0_2, SOAK_0_1, SOAK_0_3, V0_4])
 def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
@@ -75,7 +78,7 @@ def test_each_runs_what_the_other_places(
     (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
     assert line["Given"] == (provider == 0)
     closed = bed.sites[0].cli("statement", "close", bed.sites[1].did, "--json", check=False)
-    assert ("urn:dms:problem:earlier_release" in closed.stdout) is (release != V0_3)
+    assert ("urn:dms:problem:earlier_release" in closed.stdout) is (release in BEFORE_0_3)
 
 
 def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
@@ -88,7 +91,7 @@ def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
         return written(tmp_path, tree | {"allocations": tree["allocations"] | {"a": changed}})
 
     began, key = time.time(), deploy(here, file(version(1)))["id"]
-    before, whole = containers(bed, key), release != V0_3
+    before, whole = containers(bed, key), release in BEFORE_0_3
     plan = applied(here, key, file(version(2)), "--dry-run")["Difference"]["allocations"]
     assert [one["name"] for one in plan if "earlier release" in one["gap"]] == (["a", "b"] if whole else [])
     for service, code in ((version(2), 0), (version(3, works=False), 1)):
@@ -131,13 +134,13 @@ def test_a_folder_and_its_results_travel_between_releases(
     assert (out.read_text(), out.stat().st_mtime) == ("text", 1_600_000_000)
 
 
-@only_with(V0_2, V0_1)
+@only_with(V0_2, SOAK_0_1)
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
     ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
     assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
 
 
-@only_with(V0_2, V0_1)
+@only_with(V0_2, SOAK_0_1)
 def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed, tmp_path: Path) -> None:
     finn = Person.added(bed.sites[0], "finn", tmp_path)
     key, _ = finn.keeps(bed.sites[1])
@@ -145,7 +148,7 @@ def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed,
     finn.cli("stop", key, "--wait")
 
 
-@only_with(V0_2, V0_1)
+@only_with(V0_2, SOAK_0_1)
 @pytest.mark.parametrize("orchestrator", [0, 1])
 def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_has_a_firewall(
     bed: Bed, tmp_path: Path, orchestrator: int
@@ -164,7 +167,7 @@ def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_h
     shut(here, key)
 
 
-@only_with(V0_2, V0_1)
+@only_with(V0_2, SOAK_0_1)
 def test_the_earlier_release_gets_no_work_that_asks_for_no_way_out(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
     nodes = {"one": {"allocations": ["web"], "peer": peer_of(there)}}

@@ -9,7 +9,7 @@ import pytest
 
 from tests.integration.test_across import deploy, held, shut, status, written
 from tests.integration.test_across_changes import PATIENCE_S, becomes, containers, on, places, services, shown
-from tests.support.releases import V0_2, V0_3, source_of
+from tests.support.releases import V0_2, V0_3, V0_4, source_of
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
@@ -69,7 +69,9 @@ class Work:
         assert places(self.bed, self.ended) == {"far": [self.there.name]}
 
 
-@pytest.mark.parametrize("release", [V0_3, V0_2])
+@pytest.mark.parametrize(
+    "release", [V0_4, pytest.param(V0_3, marks=pytest.mark.soak), pytest.param(V0_2, marks=pytest.mark.soak)]
+)
 def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_path: Path) -> None:
     with made("--nodes", "3", "--release", f"{source_of(release)}:2") as bed:
         bed.cli("kill", "site1", "--machine")  # a test-bed's first site always runs this release

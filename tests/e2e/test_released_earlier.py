@@ -1,0 +1,14 @@
+"""The checks of `test_released.py` for the releases before 0.3."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.test_released import CHECK_S, check
+from tests.support.releases import V0_1, V0_2
+
+
+@pytest.mark.timeout(CHECK_S + 60)
+@pytest.mark.parametrize("release", [V0_2, V0_1])
+def test_every_promise_of_an_earlier_release_is_kept(release: str) -> None:
+    check(release)
