@@ -26,6 +26,8 @@ from capabilities.rules.refusal import Refusal
 
 UINT64_MAX = (1 << 64) - 1
 INT64_MAX = (1 << 63) - 1  # the largest number that a database column can hold
+# Since Python 3.12, `json` reads more levels than recursive Python code can visit.
+DEPTH_MAX = 900
 
 _special = re.compile('[\x00-\x1f"\\\\<>&\u2028\u2029\ud800-\udfff]')
 _surrogate = re.compile("[\ud800-\udfff]")
@@ -136,6 +138,19 @@ def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 _decode = json.JSONDecoder(parse_constant=_no_constant, parse_float=_finite, object_pairs_hook=_once).decode
 
 
+def require_bounded_depth(value: Any) -> None:
+    """Raise RecursionError, as the parser does at its own limit, if a JSON value has more than DEPTH_MAX levels."""
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        containers = [item for item in level if isinstance(item, (dict, list))]
+        if not containers:
+            return
+        level = []
+        for container in containers:
+            level.extend(container.values() if isinstance(container, dict) else container)
+    raise RecursionError(f"more than {DEPTH_MAX} levels")
+
+
 def loads(data: bytes, *, max_bytes: int) -> Any:
     """Return the JSON value in `data`, which has at most `max_bytes` bytes. Raises JsonFault."""
     if len(data) > max_bytes:
@@ -143,6 +158,8 @@ def loads(data: bytes, *, max_bytes: int) -> Any:
     text = _decoded(data)
     try:
         value = _decode(text)
+        if len(data) > 2 * DEPTH_MAX:
+            require_bounded_depth(value)
         # Only \ud8xx escapes give surrogates. Searching for an escape is faster than visiting every value.
         if b"\\u" in data:
             value = _cleaned(value)

@@ -8,6 +8,7 @@ from typing import IO, Any
 from rest_framework.exceptions import ParseError
 from rest_framework.parsers import BaseParser, JSONParser
 
+from capabilities.rules.gojson import require_bounded_depth
 from deployments.spec.formats.bundle import unframed
 
 
@@ -22,9 +23,11 @@ class BoundedJSON(JSONParser):
     ) -> Any:
         """Return the value in the body; raise ParseError if it is malformed."""
         try:
-            return super().parse(stream, media_type, parser_context)
+            value = super().parse(stream, media_type, parser_context)
+            require_bounded_depth(value)
         except RecursionError:
             raise ParseError("JSON parse error - the body is nested too deeply") from None
+        return value
 
 
 class FileParts(BaseParser):

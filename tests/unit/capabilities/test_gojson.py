@@ -159,3 +159,10 @@ def test_typed_members() -> None:
         for value in values:
             with pytest.raises(JsonFault):
                 read(value, "x")
+
+
+@pytest.mark.parametrize("levels", [901, 5_000])
+def test_depth_limit_is_the_same_in_every_python(levels: int) -> None:
+    assert loads(b'{"a":' * 500 + b"1" + b"}" * 500, max_bytes=1 << 20)
+    with pytest.raises(JsonFault, match="nested too deeply"):
+        loads(b"[" * levels + b"]" * levels, max_bytes=1 << 20)
