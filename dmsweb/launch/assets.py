@@ -1,4 +1,4 @@
-"""Browser libraries and static files: `npm ci`, copies in static/vendor, the icons, collectstatic.
+"""Browser libraries and static files: archives from npm, copies in static/vendor, the icons, collectstatic.
 
 The repository contains no third-party files, and pages load none from a CDN. Each step has a stamp file and is skipped
 if nothing changed.
@@ -6,13 +6,17 @@ if nothing changed.
 
 from __future__ import annotations
 
+import base64
+import fnmatch
 import hashlib
 import importlib.util
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -22,16 +26,55 @@ from dmsweb.launch.environment import SetUpFault, alone, ending_together, ensure
 from dmsweb.launch.processes.members import supervised
 
 
-def npm_ci(checkout: Path, folder: Path, source: Path | None = None) -> None:
-    """Install the packages locked in `source` into `folder`/node_modules.
-
-    Without `source` these are the browser libraries of the checkout. Raises SetUpFault with npm's message.
-    """
-    given = source or checkout
+def npm_ci(checkout: Path, folder: Path, source: Path) -> None:
+    """Install the packages locked in `source` into `folder`/node_modules. Raises SetUpFault with npm's message."""
     for name in ("package.json", "package-lock.json"):
-        if folder != given:
-            shutil.copyfile(given / name, folder / name)
-    command = [*_npm(checkout), "ci", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"]
+        if folder != source:
+            shutil.copyfile(source / name, folder / name)
+    _run_npm(checkout, folder, "ci", "--no-audit", "--no-fund")
+
+
+def fetch_libraries(lock: Path, folder: Path, patterns: list[str]) -> None:
+    """Put the files of the locked packages that match `patterns` into `folder`/node_modules. Raises SetUpFault.
+
+    `npm ci` would write over 13,000 files, of which about a hundred are used. npm still does the downloads, so that
+    its cache and its settings for registries and proxies apply.
+    """
+    modules = folder / "node_modules"
+    archives = modules / ".archives"
+    shutil.rmtree(modules, ignore_errors=True)
+    archives.mkdir(parents=True, exist_ok=True)
+    packages = {}
+    for path, package in json.loads(lock.read_bytes())["packages"].items():
+        name = path.removeprefix("node_modules/")
+        if any(pattern.startswith(f"{name}/") for pattern in patterns):
+            packages[name] = package
+    pins = [f"{name}@{package['version']}" for name, package in packages.items()]
+    _run_npm(ROOT, folder, "pack", "--pack-destination", str(archives), *pins)
+    by_integrity = {_compute_integrity(archive): archive for archive in archives.iterdir()}
+    wanted = re.compile("|".join(map(fnmatch.translate, patterns)))
+    for name, package in packages.items():
+        if package["integrity"] not in by_integrity:
+            raise SetUpFault(f"the download of {name} does not match its hash in {lock.name}")
+        _extract(by_integrity[package["integrity"]], modules, name, wanted)
+    shutil.rmtree(archives)
+
+
+def _compute_integrity(archive: Path) -> str:
+    return "sha512-" + base64.b64encode(hashlib.sha512(archive.read_bytes()).digest()).decode()
+
+
+def _extract(archive: Path, modules: Path, package: str, wanted: re.Pattern[str]) -> None:
+    with tarfile.open(archive) as tar:
+        for member in tar:
+            path = f"{package}/{member.name.partition('/')[2]}"
+            if wanted.match(path) and ".." not in path and (content := tar.extractfile(member)):
+                (modules / path).parent.mkdir(parents=True, exist_ok=True)
+                (modules / path).write_bytes(content.read())
+
+
+def _run_npm(checkout: Path, folder: Path, *arguments: str) -> None:
+    command = [*_npm(checkout), *arguments, "--ignore-scripts", "--no-update-notifier", "--loglevel=error"]
     environment = {**os.environ, **_cache(folder)}
     done = subprocess.run(
         command,
@@ -79,6 +122,9 @@ def _npm(checkout: Path) -> list[str]:
 
 
 ICONS = Path(__file__).with_name("icons.txt")
+ICON_FOLDER = "@tabler/icons/icons/outline"
+# Only the accessibility tests load it.
+AXE = "axe-core/axe.min.js"
 COPIES = {
     "@tabler/core/dist/css/tabler.min.css": "tabler.min.css",
     "idiomorph/dist/idiomorph.min.js": "idiomorph.min.js",
@@ -140,10 +186,12 @@ def _libraries(folder: Path, progress: Callable[[str], None]) -> Iterator[str]:
     modules, vendor = folder / "node_modules", folder / "static" / "vendor"
     vendor.mkdir(parents=True, exist_ok=True)
     with alone(vendor, progress):
-        locked = _digest([ROOT / "package-lock.json"])
+        patterns = [*COPIES, AXE, *(f"{FONT}/{pattern}" for pattern in FONT_FILES)]
+        patterns += [f"{ICON_FOLDER}/{name}.svg" for name in _read_icon_names()]
+        locked = "\n".join([_digest([ROOT / "package-lock.json"]), *patterns])
         if _step(modules / ".dms-stamp", locked):
             progress("installing the browser libraries")
-            npm_ci(ROOT, folder)
+            fetch_libraries(ROOT / "package-lock.json", folder, patterns)
             _done(modules / ".dms-stamp", locked)
         wanted = _digest([ROOT / "package-lock.json", ICONS, Path(__file__)])
         if _step(vendor / ".dms-stamp", wanted) or not (vendor / "icons.svg").exists():
@@ -161,10 +209,11 @@ def copy_vendor(modules: Path, vendor: Path) -> None:
     for pattern in FONT_FILES:
         for file in (modules / FONT).glob(pattern):
             _replace(vendor / "inter" / file.relative_to(modules / FONT), file.read_bytes())
-    names = [line for line in ICONS.read_text().split("\n") if line and not line.startswith("#")]
-    _replace(
-        vendor / "icons.svg", sprite(modules / "@tabler" / "icons" / "icons" / "outline", names).encode()
-    )
+    _replace(vendor / "icons.svg", sprite(modules / ICON_FOLDER, _read_icon_names()).encode())
+
+
+def _read_icon_names() -> list[str]:
+    return [line for line in ICONS.read_text().split("\n") if line and not line.startswith("#")]
 
 
 def sprite(folder: Path, names: Iterable[str]) -> str:

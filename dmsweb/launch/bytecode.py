@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import compileall
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -21,6 +22,10 @@ ROOMS = ("capabilities", "node", "deployments", "workers", "dmsweb")
 def bytecode_ensure(checkout: Path = ROOT) -> None:
     """Compile changed files if Python does not do so itself, and the checkout is writable."""
     if INSTALLED or not sys.dont_write_bytecode or not os.access(checkout, os.W_OK):
+        return
+    if not (checkout / "dmsweb" / "__pycache__").exists():
+        # The first time, there is enough work for all processors.
+        subprocess.run([sys.executable, "-m", "compileall", "-qq", "-j0", *ROOMS], cwd=checkout, check=False)
         return
     for room in ROOMS:
         # A file that does not compile raises its error when it is imported.

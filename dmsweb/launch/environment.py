@@ -15,6 +15,7 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -115,13 +116,24 @@ def _fresh(folder: Path, stamp: Path, expected: str) -> bool:
         return False
 
 
+def python_version(folder: Path) -> tuple[int, ...]:
+    """Return the major and minor version of the environment's Python, or of this one, which would create it."""
+    if _usable(folder):
+        return tuple(int(part) for part in _read_version(folder))
+    return sys.version_info[:2]
+
+
+def _read_version(folder: Path) -> list[str]:
+    # uv writes `version_info`. An environment that the user has made with it must not be taken for a broken one.
+    text = (folder / "pyvenv.cfg").read_text().replace("version_info = ", "version = ")
+    return text.partition("version = ")[2].partition("\n")[0].split(".")[:2]
+
+
 def _usable(folder: Path) -> bool:
     """Say whether the environment's Python exists and still has the version of its packages."""
     python = folder / "bin" / "python"
     try:
-        # uv writes `version_info`. An environment that the user has made with it must not be taken for a broken one.
-        text = (folder / "pyvenv.cfg").read_text().replace("version_info = ", "version = ")
-        made_for = text.partition("version = ")[2].partition("\n")[0].split(".")[:2]
+        made_for = _read_version(folder)
     except OSError:
         return False
     if (folder / UNFINISHED).exists():
@@ -137,8 +149,26 @@ def _create(folder: Path) -> None:
     say(f"creating the virtual environment {folder}")
     _clear(folder)
     (folder / UNFINISHED).touch()
+    if wheel := _find_pip_wheel():
+        # As ensurepip does it, but without setuptools and without compiling, which take most of its time.
+        _run_creation_step(folder, sys.executable, "-m", "venv", "--without-pip", folder)
+        options = ("--isolated", "--no-index", "--no-compile", "--ignore-installed")
+        _run_creation_step(folder, folder / "bin" / "python", "-I", wheel / "pip", "install", *options, wheel)
+    else:
+        _run_creation_step(folder, sys.executable, "-m", "venv", folder)
+    (folder / UNFINISHED).unlink()
+
+
+def _find_pip_wheel() -> Path | None:
+    """Return the wheel of pip that comes with this Python. Distributions keep it in a folder of their own."""
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
+    return max(Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled).glob("pip-*.whl"), default=None)
+
+
+def _run_creation_step(folder: Path, *command: str | Path) -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "venv", str(folder)],
+        command,
+        env={**os.environ, "PIP_CONFIG_FILE": os.devnull},
         capture_output=True,
         text=True,
         check=False,
@@ -150,7 +180,6 @@ def _create(folder: Path) -> None:
                 "this Python cannot create virtual environments; install python3-venv (apt-get install python3-venv)"
             )
         raise SetUpFault(f"creating {folder} failed: {(done.stderr or done.stdout).strip()}")
-    (folder / UNFINISHED).unlink()
 
 
 def _clear(folder: Path) -> None:

@@ -92,7 +92,9 @@ def _brought(python: Path, checkout: Path, before: Before) -> str:
             "--retries",
             "1",
         ]
-        _run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], os.environ, before)
+        # pip is installed without bytecode. Let it keep what it compiles, for its next calls.
+        environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
+        _run([*command, "--no-deps", "--require-hashes", "-r", str(lock)], environment, before)
     return str(program) if program.exists() else ""
 
 

@@ -1,12 +1,13 @@
 """The packages of the libp2p network, which are optional because one of them must be compiled.
 
-Standard library only. If the installation fails, the reason is stored in the environment. The installation is repeated
-when the lock file changes or a missing compiler or header appears. If none is missing, it is repeated after a while.
+Standard library only. No attempt is made while the Python is too new, or a compiler or a header is missing. If an
+attempt fails, it is repeated after a while, or when the lock file changes. The reason is stored in the environment.
 """
 
 from __future__ import annotations
 
 import hashlib
+import os
 import shutil
 import sys
 import sysconfig
@@ -15,35 +16,55 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from capabilities.rules.product import INSTALLED
-from dmsweb.launch.environment import SetUpFault, ensure, place
+from dmsweb.launch.environment import SetUpFault, ensure, place, python_version, say
 from node.peers.rules.hosting import WITHOUT, wanted
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
+# libp2p pins coincurve 21, which has no wheel for later versions and does not build there.
+NEWEST_PYTHON = (3, 13)
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
 
 
-def network_ensure(folder: Path, checkout: Path, *, again: bool = True) -> str:
+def network_ensure(folder: Path, checkout: Path, *, again: bool = True, quiet: bool = False) -> str:
     """Install the network's packages; return why that failed, or an empty text.
 
-    `again` allows another attempt after a failure without a visible cause, which takes a while.
+    `again` allows another attempt after a failure without a visible cause, which takes a while. Unless `quiet`, a new
+    reason is printed in one line.
     """
     lock = checkout / LOCK
     if not wanted() or not lock.exists():
         return ""
-    failed = failed_file(folder)
-    before, _, why = _read(failed).partition("\n\n")
-    if before and before == _tried(lock) and (not again or _lacking() or _lately(failed)):
+    failed, obstacle = failed_file(folder), _find_obstacle(folder)
+    attempt = f"{hashlib.sha256(lock.read_bytes()).hexdigest()} {obstacle}"
+    previous_attempt, _, why = _read(failed).partition("\n\n")
+    if previous_attempt == attempt and (not again or obstacle or _lately(failed)):
         return why.strip()
-    try:
-        ensure(folder, checkout, LOCK)
-    except SetUpFault as fault:
-        why = str(fault)
-        _write(failed, f"{_tried(lock)}\n\n{why}\n")
-        sys.stderr.write(f"the libp2p network cannot be installed: {why}\n{HINT}; until then {WITHOUT}\n")
-        return why
-    if before:
-        failed.unlink(missing_ok=True)
+    if obstacle:
+        why, summary = obstacle, f"{obstacle}; {hint(folder)}"
+    else:
+        try:
+            ensure(folder, checkout, LOCK)
+        except SetUpFault as fault:
+            why, summary = str(fault), f"its installation failed; {failed} has the details"
+        else:
+            failed.unlink(missing_ok=True)
+            return ""
+    _write(failed, f"{attempt}\n\n{why}\n")
+    if not quiet:
+        say(f"no libp2p, so {WITHOUT}: {summary}")
+    return why
+
+
+def _find_obstacle(folder: Path) -> str:
+    """Return why an installation is certain to fail, or an empty text."""
+    version = python_version(folder)
+    if version > NEWEST_PYTHON:
+        return f"its dependency coincurve does not support Python {version[0]}.{version[1]}"
+    # An update of the other packages needs no compiler.
+    compiled = any(folder.glob("lib/python*/site-packages/fastecdsa"))
+    if not compiled and (tools := _lacking()):
+        return f"its dependency fastecdsa cannot be compiled without {', '.join(tools)}"
     return ""
 
 
@@ -52,8 +73,10 @@ def failed_file(folder: Path) -> Path:
     return folder / ".dms-requirements-p2p.failed"
 
 
-def hint() -> str:
-    """Return how the network's packages can be installed."""
+def hint(folder: Path = Path(sys.prefix)) -> str:
+    """Return how the network's packages can be installed into the environment `folder`."""
+    if python_version(folder) > NEWEST_PYTHON:
+        return f"to get libp2p, create {folder} anew with Python 3.11 to 3.13"
     return "install the package with its extra p2p: pipx install 'dmsweb[p2p]'" if INSTALLED else HINT
 
 
@@ -69,19 +92,20 @@ def missing(checkout: Path) -> str:
     return "its packages are not installed"
 
 
-def _tried(lock: Path) -> str:
-    """Return what an attempt depends on: the lock file, and the missing tools for compiling."""
-    return " ".join([hashlib.sha256(lock.read_bytes()).hexdigest(), *_lacking()])
-
-
 def _lacking() -> list[str]:
     """Return the tools and headers that compiling needs and this machine lacks."""
-    there = {
-        "gcc": bool(shutil.which("gcc") or shutil.which("cc")),
-        "gmp.h": any(path.exists() for pattern in _HEADERS for path in Path("/").glob(pattern)),
-        "Python.h": Path(sysconfig.get_path("include"), "Python.h").exists(),
+    # With these variables, as conda and Nix set them, only the compiler knows where headers are.
+    custom_paths = any(
+        os.environ.get(name) for name in ("CC", "CFLAGS", "CPPFLAGS", "CPATH", "C_INCLUDE_PATH")
+    )
+    available = {
+        "gcc": bool(os.environ.get("CC") or shutil.which("gcc") or shutil.which("cc")),
+        "gmp.h": custom_paths
+        or Path(sys.base_prefix, "include", "gmp.h").exists()
+        or any(path.exists() for pattern in _HEADERS for path in Path("/").glob(pattern)),
+        "Python.h": custom_paths or Path(sysconfig.get_path("include"), "Python.h").exists(),
     }
-    return [name for name, found in there.items() if not found]
+    return [name for name, present in available.items() if not present]
 
 
 def _lately(failed: Path) -> bool:

@@ -21,7 +21,7 @@ from dmsweb.launch.listen import site_url
 from dmsweb.launch.preparing import Prepared
 from dmsweb.launch.processes import recipes
 from dmsweb.launch.processes.child import Recipe
-from dmsweb.launch.report import Report, StartFault
+from dmsweb.launch.report import StartFault
 from node.hosts.rules.lease import TERM_VARIABLE
 from node.peers.rules import hosting
 
@@ -52,7 +52,7 @@ class Role(ABC):
 
     @abstractmethod
     def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None, report: Report
+        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
     ) -> list[Recipe]:
         """Return the processes that start after the preparation."""
 
@@ -70,7 +70,7 @@ class SiteRole(Role):
     """Redis, the web processes, the workers with beat, and the network worker."""
 
     listens = True
-    # The network worker of a site that knows no other one yet.
+    # The network worker of a site that knows no other one yet, or lacks the packages.
     _network_later: Recipe | None = None
 
     def environment(self) -> dict[str, str]:
@@ -81,7 +81,7 @@ class SiteRole(Role):
         return recipes.broker_recipe(self.home, environment)
 
     def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None, report: Report
+        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
     ) -> list[Recipe]:
         assert listener is not None
         node_id = prepared["node_id"]
@@ -90,30 +90,33 @@ class SiteRole(Role):
             for name in recipes.names("web", NUMBERS.web_processes)
         ]
         worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
-        network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}") if self._network(report) else None
-        if network and (prepared["knows_sites"] or hosting.at_once(self.bind)):
-            self.home.network_needed.touch()
-        elif network:
-            self._network_later, network = network, None
-            self.home.network_later.touch()
+        if hosting.wanted():
+            self._network_later = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
+            if prepared["knows_sites"] or hosting.at_once(self.bind):
+                self.home.network_needed.touch()
+            self._check_network_packages()
+        else:
+            self.network_words = f"off (DMS_P2P): {hosting.WITHOUT}"
+        network = self.needed_now()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         workers = [
             worker(name, "--beat", option) for name in recipes.names("worker", NUMBERS.worker_processes)
         ]
         return [*webs, *workers, *([network] if network else [])]
 
-    def _network(self, report: Report) -> bool:
-        """Say whether this site runs a network worker; report the reason if its packages are missing."""
-        if not hosting.wanted():
-            self.network_words = f"off (DMS_P2P): {hosting.WITHOUT}"
-            return False
-        if why := optional.missing(ROOT):
-            self.network_words = f"{why}: {hosting.WITHOUT}"
-            report.say(progress=f"no libp2p network: {self.network_words}")
-        return not why
+    def _check_network_packages(self) -> None:
+        """Note why libp2p is missing, or else tell the site's processes that they can ask for the network worker."""
+        why = optional.missing(ROOT)
+        self.network_words = f"{why}: {hosting.WITHOUT}" if why else ""
+        if not why and not self.home.network_needed.exists():
+            self.home.network_later.touch()
 
     def needed_now(self) -> Recipe | None:
-        if self._network_later is None or not self.home.network_needed.exists():
+        if self._network_later is None:
+            return None
+        if self.network_words:
+            self._check_network_packages()  # they may be installed while the site runs, as after the demo
+        if self.network_words or not self.home.network_needed.exists():
             return None
         network, self._network_later = self._network_later, None
         return network
@@ -151,7 +154,7 @@ class WorkerRole(Role):
         return environment
 
     def recipes(
-        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None, report: Report
+        self, environment: dict[str, str], prepared: Prepared, listener: socket.socket | None
     ) -> list[Recipe]:
         if not membership.is_host(self.home):
             database, broker = (

@@ -282,7 +282,7 @@ class Supervisor:
         self.identity |= {"name": prepared["name"]} if "name" in prepared else {}
         if prepared["admin_password"]:
             self.report.say(admin={"name": "admin", "password": prepared["admin_password"]})
-        self.children += map(Child, role.recipes(environment, prepared, self._listener, self.report))
+        self.children += map(Child, role.recipes(environment, prepared, self._listener))
         self._look_after()  # the lease may have ended meanwhile
         self._launch_waiting(preparing.forkable)
         preparing.finish()
@@ -382,9 +382,12 @@ class Supervisor:
             over = self.ready and membership.file_of(self.home).exists()  # the site gets a second host
         if over:
             raise RoleEnded
+        network_words = role.network_words
         if self._preparing is None and (recipe := role.needed_now()):
             self.children.append(Child(recipe))
             self._launch_waiting()
+        if role.network_words != network_words:
+            self._describe(role)
 
     def _helpers(self) -> list[Child]:
         """Return the processes that belong to no role."""

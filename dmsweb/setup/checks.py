@@ -6,6 +6,7 @@ command, and an error among them would stop the very command that mends it.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import Any
@@ -68,6 +69,8 @@ def machine(**_: Any) -> list[CheckMessage]:
             found.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
     if hosting.wanted() and find_spec("libp2p") is None:
         install = f"run pip install -r {optional.LOCK}, which needs gcc, libgmp-dev and python3-dev"
-        hint = f"{optional.hint() if INSTALLED else install}; or set DMS_P2P=off"
+        if INSTALLED or sys.version_info[:2] > optional.NEWEST_PYTHON:
+            install = optional.hint()
+        hint = f"{install}; or set DMS_P2P=off"
         found.append(checks.Info(f"libp2p is not installed: {hosting.WITHOUT}", hint, id="dmsweb.I007"))
     return found

@@ -50,7 +50,7 @@ def test_what_needs_a_site_of_its_own_says_so(tmp_path: Path, verb: str) -> None
     assert "dms login URL" in done.stderr
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.13"])
+@pytest.mark.parametrize("python", ["3.11", "3.13", "3.14"])
 @pytest.mark.parametrize("system", ["aarch64-apple-darwin", "aarch64-unknown-linux-gnu"])
 def test_no_dependency_needs_a_compiler(tmp_path: Path, system: str, python: str) -> None:
     wheels = ["--only-binary", ":all:", "--python-platform", system, "--python-version", python]

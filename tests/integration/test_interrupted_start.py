@@ -40,8 +40,13 @@ def end(process: subprocess.Popen[str]) -> str:
 
 def kill_when(condition: Callable[[], object], process: subprocess.Popen[str]) -> None:
     """Kill a start, as it happens to one whose terminal closes, and wait for the one process that it waited for."""
-    wait_for(condition, timeout_s=120, every_s=0.01, what="the installation")
-    (child,) = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+    children = Path(f"/proc/{process.pid}/task/{process.pid}/children")
+    (child,) = wait_for(
+        lambda: condition() and children.read_text().split(),
+        timeout_s=120,
+        every_s=0.01,
+        what="the installation",
+    )
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     wait_for(lambda: not running(int(child)), what=f"the end of {child}")
@@ -62,7 +67,7 @@ def test_browser_libraries(tmp_path: Path) -> None:
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(ROOT / name, checkout / name)
     command = [sys.executable, "-m", "dmsweb.launch.assets"]
-    kill_when(lambda: list(checkout.glob("node_modules/*/*")), begin(command, checkout))
+    kill_when((checkout / "node_modules").exists, begin(command, checkout))
     both = [begin(command, checkout) for _ in range(2)]
     said = [end(process) for process in both]
     assert len([text for text in said if "waiting for another start" in text]) == 1

@@ -27,7 +27,7 @@ from capabilities.rules.version import version
 from dmsweb.launch.service import places
 
 RELEASES = places.CODE / "releases"
-LOCKS = ("requirements.txt", "requirements/p2p.txt")
+LOCKS = ("requirements.txt", "requirements/p2p.txt", "requirements/valkey.txt")
 LOCKED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)==", re.ASCII)
 # The marker of one build. Nodes of a site compare it, so that all of them follow a release without migrations, too.
 BUILD = Path("dmsweb", "_rooms", "build")

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
+from importlib.util import find_spec
 from typing import Any, TypeVar
 
 from django.conf import settings
@@ -83,9 +85,10 @@ def _put_off() -> bool:
 
 
 def host_need(**_: Any) -> None:
-    """Have the host start if it waits until another site is known."""
-    if _put_off():
-        settings.DMS_HOME.network_needed.touch()
+    """Ask for the host, which starts as soon as its packages are installed."""
+    # The file keeps the time of the first request. A home in which no site has run lacks its folder.
+    with suppress(FileExistsError, FileNotFoundError):
+        settings.DMS_HOME.network_needed.touch(exist_ok=False)
 
 
 def host_await() -> None:
@@ -113,7 +116,7 @@ def state() -> HostState:
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
-    if row is None and _needed_lately():
+    if row is None and _needed_lately() and find_spec("libp2p"):
         return {"state": NetworkHost.State.DOWN, "detail": "the libp2p host is starting", "addresses": []}
     if row is None:
         detail = (

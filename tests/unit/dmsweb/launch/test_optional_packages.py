@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import socket
 
 import pytest
 
+from dmsweb.home import Home
 from dmsweb.launch import optional
 from dmsweb.launch.doctor import network
 from dmsweb.launch.environment import SetUpFault
+from dmsweb.launch.roles import SiteRole
+from node.peers.rules.hosting import ASKING
+from node.peers.services.host import host_need
 
 
 @pytest.fixture
@@ -24,6 +29,8 @@ def tries(monkeypatch):
 
     reasons = ["installing the packages failed:\n  no gmp.h"]
     monkeypatch.setattr(optional, "ensure", ensure)
+    monkeypatch.setattr(optional, "_lacking", list)
+    monkeypatch.setattr(optional, "python_version", lambda _: (3, 13))
     monkeypatch.setenv("DMS_P2P", "on")
     return seen, reasons
 
@@ -50,7 +57,9 @@ def test_it_is_tried_again_when_the_lock_or_what_compiling_takes_has_changed(tri
     optional.network_ensure(folder, checkout)
     (checkout / optional.LOCK).write_text("libp2p==0.8.2\n")
     optional.network_ensure(folder, checkout)
-    monkeypatch.setattr("shutil.which", lambda name: None)
+    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
+    optional.network_ensure(folder, checkout)
+    monkeypatch.setattr(optional, "_lacking", list)
     tries[1].clear()
     assert optional.network_ensure(folder, checkout) == ""
     assert len(tries[0]) == 3
@@ -64,17 +73,17 @@ def test_what_failed_for_another_reason_is_tried_again_after_a_while(tries, chec
     optional.network_ensure(folder, checkout)
     os.utime(optional.failed_file(folder), (0, 0))
     optional.network_ensure(folder, checkout)
-    assert len(tries[0]) == 1
+    assert len(tries[0]) == 0
     lacking.clear()
     for _ in range(2):
         optional.network_ensure(folder, checkout)
-        assert len(tries[0]) == 2
+        assert len(tries[0]) == 1
     os.utime(optional.failed_file(folder), (0, 0))
     optional.network_ensure(folder, checkout, again=False)
-    assert len(tries[0]) == 2
+    assert len(tries[0]) == 1
     tries[1].clear()
     assert optional.network_ensure(folder, checkout) == ""
-    assert len(tries[0]) == 3
+    assert len(tries[0]) == 2
 
 
 def test_nothing_is_installed_where_the_network_is_off(tries, checkout, monkeypatch):
@@ -92,3 +101,51 @@ def test_doctor_says_what_a_lack_costs_and_how_to_mend_it(tries, checkout, monke
     assert "no gmp.h" in check.detail
     assert "only HTTPS" in check.cost
     assert "libgmp-dev" in check.hint
+
+
+@pytest.mark.parametrize(
+    ("version", "reason", "irrelevant"),
+    [((3, 14), "coincurve", "gcc"), ((3, 13), "without gcc", "coincurve")],
+)
+def test_certain_failure_is_reported_once_without_an_attempt(
+    tries, checkout, monkeypatch, capsys, version, reason, irrelevant
+):
+    monkeypatch.setattr(optional, "python_version", lambda _: version)
+    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
+    for _ in range(2):
+        assert reason in optional.network_ensure(checkout / ".venv", checkout)
+    (line,) = capsys.readouterr().err.splitlines()
+    assert reason in line and "only HTTPS" in line and irrelevant not in line
+    assert tries[0] == []
+
+
+def test_update_needs_no_compiler_once_fastecdsa_is_built(tries, checkout, monkeypatch):
+    monkeypatch.setattr(optional, "_lacking", lambda: ["gcc"])
+    (checkout / ".venv/lib/python3.13/site-packages/fastecdsa").mkdir(parents=True)
+    tries[1].clear()
+    assert optional.network_ensure(checkout / ".venv", checkout) == ""
+
+
+@pytest.mark.parametrize("peer_comes_first", [False, True])
+def test_running_site_uses_packages_that_are_installed_later(
+    tmp_path, monkeypatch, settings, peer_comes_first
+):
+    for name in ASKING:
+        monkeypatch.delenv(name, raising=False)
+    settings.DMS_HOME = home = Home(tmp_path)
+    home.create()
+    monkeypatch.setattr(optional, "missing", lambda _: "not installed")
+    role = SiteRole(home, "127.0.0.1", 0)
+    with socket.socket() as listener:
+        role.recipes({}, {"node_id": "1", "knows_sites": False}, listener)
+    if peer_comes_first:
+        host_need()
+    assert role.needed_now() is None
+    assert "not installed" in role.network_words
+
+    monkeypatch.setattr(optional, "missing", lambda _: "")
+    if not peer_comes_first:
+        assert role.needed_now() is None
+        host_need()
+    assert role.needed_now().name == "network"
+    assert role.network_words == ""
