@@ -143,7 +143,7 @@ def test_the_demo_runs_with_and_without_docker(hidden: bool, tmp_path: Path) -> 
         answer = json.loads(done.stdout)
         assert answer["status"] == "Completed"
         assert answer["executor"] == ("process" if hidden else "docker")
-        assert (INSTALL_HINT in done.stderr) == hidden
+        assert INSTALL_HINT not in done.stderr
         assert "hello" in answer["log"].lower()
         assert answer["submit_to_running_s"] > 0
         assert not (fresh.home / "run" / "supervisor.pid").exists() or not _alive(fresh)
@@ -159,7 +159,7 @@ def test_a_demo_without_an_executor_announces_nothing_and_leaves_no_site(tmp_pat
     with running_site(environment, start=False) as fresh:
         done = fresh.cli("demo", check=False, timeout_s=300)
         assert done.returncode == 1 and "nothing can run here" in done.stderr, done.stderr
-        assert "runs in a sandboxed process" not in done.stderr and "onboarding" not in done.stderr
+        assert "deploying" not in done.stderr and "onboarding" not in done.stderr
         assert not _alive(fresh)
 
 

@@ -90,7 +90,7 @@ def odd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 def test_the_first_start_says_who_gets_in_and_what_comes_next(odd: Site) -> None:
     assert "admin name: admin   password: " in odd.first_output
-    assert "./dms user login-link" in odd.first_output
+    assert "./dms people login-link" in odd.first_output
     assert "./dms deploy -f examples/hello.yaml" in odd.first_output
     again = odd.cli("up").stdout
     assert again.startswith("already running: http://")

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from datetime import datetime
-from typing import Any
+from pathlib import Path
+from typing import TypedDict
 
 import click
 
 from capabilities.rules.product import DMS, ROOT
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import TERMINAL
+from deployments.spec.formats.answers import Reason
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import next_step
 from dmsweb.cli.deployment.waiting import wait_for
-from dmsweb.cli.launch.site import DEFAULT_PORT
-from dmsweb.launch import control
+from dmsweb.cli.launch.site import DEFAULT_PORT, read_port_variable
+from dmsweb.launch import control, optional
+from dmsweb.launch.environment import own_folder
 from dmsweb.launch.listen import listening
 from dmsweb.launch.report import StartFault
 from dmsweb.pages.wording.rules.terms import in_page_words
@@ -31,6 +37,7 @@ MEMORY_DIVISOR = 4
 DISK = "2GiB"
 FACTS_TIMEOUT_S = 30.0
 RUN_TIMEOUT_S = 180.0
+STOP_TIMEOUT_S = 15.0
 POLL_S = 0.1
 DOCKER_FOR_USER = (
     "install Docker and join its group (Debian, Ubuntu: sudo apt install docker.io && sudo usermod -aG docker $USER), "
@@ -40,35 +47,72 @@ DOCKER_FOR_USER = (
 REMOTE_VARIABLES = ("DMS_URL", "DMS_TOKEN")
 
 
+class Result(TypedDict):
+    """The document that `--json` prints. `url` is the login link."""
+
+    status: str
+    reason: str
+    reasons: list[Reason]
+    executor: str
+    log: str
+    submit_to_running_s: float | None
+    deployment_id: str
+    url: str
+
+
 @verb("demo", help="Start a site, deploy an example and show the result.")
 @click.option("--once", is_flag=True, help="Stop the site afterwards, unless it was running before.")
 def demo(session: Session, once: bool) -> None:
     """Start the site, onboard, deploy the example, and show its log and a login link."""
-    say = session.output.log
     _use_local_site(session)
     was_running = bool(control.status(session.home)["ready"])
-    if not was_running:
-        say("starting the site")
-        if once or _port_taken(session):
-            _dms(session, "up", "--detach", "--port", "0")
-        else:
-            _dms(session, "up", "--detach")
-    executor = ""
-    try:
-        executor = _executor(_node(session)["executors"], say, was_running=was_running)
-        answer = _run(session, executor, say)
-    finally:
-        # Most steps that help take effect only in a site that starts afterwards.
-        if (once or not executor) and not was_running:
-            _dms(session, "down")
-    session.show(answer, lambda out: _people(out, answer, once))
-    if answer["status"] != "Completed":
-        session.exit(EXIT_FAILED)
+    with ExitStack() as handlers, ExitStack() as cleanup:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is signal.SIG_DFL:  # under nohup, SIGHUP stays ignored
+                signal.signal(number, signal.default_int_handler)
+                handlers.callback(signal.signal, number, signal.SIG_DFL)
+        if not was_running:
+            _start_site(session, cleanup, once=once)
+        executor = _executor(_node(session)["executors"], was_running=was_running)
+        _onboard(session)
+        result = _run_example(session, executor, cleanup)
+        completed = result["status"] == "Completed"
+        stays = was_running or (completed and not once)
+        if stays or session.json:
+            result["url"] = _create_login_link(session)
+        session.show(result, lambda out: _print_result(out, result))
+        if not completed:
+            session.exit(EXIT_FAILED)
+        if stays:
+            _install_libp2p()
+            cleanup.pop_all()
+
+
+def _start_site(session: Session, cleanup: ExitStack, *, once: bool) -> None:
+    from dmsweb.cli.launch.up import admin_lines, bring_up, end_start  # slow to import
+
+    session.output.log("starting the site")
+    port = 0 if once or _port_taken(session) else read_port_variable()
+    if port is None:
+        port = control.remembered_port(session.home) or DEFAULT_PORT
+    started, created = bring_up(session.home, "127.0.0.1", port, detach=not once)
+    cleanup.callback(end_start, started)
+    if created:
+        session.output.log(admin_lines(created["admin"])[0])  # nothing shows the password a second time
+
+
+def _install_libp2p() -> None:
+    """Install what `./dms` has left out to show the result sooner. The running site notices the packages."""
+    folder = own_folder(ROOT)
+    if Path(sys.prefix) == folder:  # any other environment is the user's
+        optional.network_ensure(folder, ROOT)
 
 
 def _use_local_site(session: Session) -> None:
     remote = session.url
     session.here("the demo")
+    for name in REMOTE_VARIABLES:
+        os.environ.pop(name, None)
     if remote:
         session.output.log(f"ignoring DMS_URL ({remote}): the demo uses a site on this machine")
 
@@ -85,19 +129,14 @@ def _port_taken(session: Session) -> bool:
     return False
 
 
-def _executor(
-    reported: Mapping[str, answers.ExecutorReport], say: Callable[[str], None], *, was_running: bool
-) -> str:
+def _executor(reported: Mapping[str, answers.ExecutorReport], *, was_running: bool) -> str:
     """Return the executor for the example. Refusal with one step that helps if the node has none."""
     docker, sandbox = reported.get("docker", {}), reported.get("process", {})
     if docker.get("available"):
         return "docker"
-    without = f"Docker is not available ({docker.get('detail') or 'no engine'})"
     if sandbox.get("available"):
-        say(f"{without}; the same workload runs in a sandboxed process instead")
-        if hint := docker.get("hint"):
-            say(f"  hint: {hint}")
         return "process"
+    without = f"Docker is not available ({docker.get('detail') or 'no engine'})"
     # Imported here because the executors take a moment to load.
     from workers.executors.docker.engine import INSTALL_HINT
     from workers.executors.process.cgroups import ONLY_ROOT
@@ -108,30 +147,34 @@ def _executor(
         step = sandbox["hint"]
     elif step == INSTALL_HINT and os.geteuid() != 0:
         step = DOCKER_FOR_USER
-    before = f"{DMS} down and " if was_running else ""
+    before = f"{DMS} site down and " if was_running else ""
     raise Refusal(
         "no_executor",
         f"nothing can run here: {without}, and neither is a sandbox ({sandbox.get('detail') or 'no report'})",
-        hint=f"{step.rstrip('.')}; then run {before}{DMS} demo again",
+        hint=f"{step.rstrip('.')}; then run {before}{DMS} site demo again",
     )
 
 
-def _run(session: Session, executor: str, say: Callable[[str], None]) -> dict[str, Any]:
+def _onboard(session: Session) -> None:
     if not session.call("/dms/node/onboarding/status", {})["onboarded"]:
         ram = int(session.call("/dms/node/hardware/spec", {})["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
-        say(f"onboarding: 1 core, {ram / (1 << 30):.1f} GiB of memory, {DISK} of disk")
+        session.output.log(f"onboarding: 1 core, {ram / (1 << 30):.1f} GiB of memory, {DISK} of disk")
         offer = {"cpu": {"cores": 1}, "ram": {"size": f"{ram >> 20}MiB"}, "disk": {"size": DISK}}
         session.call(
             "/dms/node/onboarding/onboard", {"NoGPU": True, "Config": {"onboarded_resources": offer}}
         )
+
+
+def _run_example(session: Session, executor: str, cleanup: ExitStack) -> Result:
     file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
-    say(f"deploying {file.relative_to(EXAMPLES.parent)}")
+    session.output.log(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
     from dmsweb.cli.deployment.reading import (
         ensemble_text,
     )  # loading the parser takes as long as all the rest
 
     created = session.call("/dms/node/deployment/new", {"Ensemble": ensemble_text(str(file))})
+    cleanup.callback(_stop_example, session, created["EnsembleID"])
     document = wait_for(session, created["EnsembleID"], RUN_TIMEOUT_S)
     running = document["running_at"]
     return {
@@ -144,8 +187,18 @@ def _run(session: Session, executor: str, say: Callable[[str], None]) -> dict[st
         if running
         else None,
         "deployment_id": document["id"],
-        "url": json.loads(_dms(session, "user", "login-link", "--json"))["login_url"],
+        "url": "",
     }
+
+
+def _stop_example(session: Session, deployment_id: str) -> None:
+    """Stop the example unless it has ended: workloads outlive their site."""
+    with suppress(Refusal):  # it has just ended, or the site no longer answers
+        if session.deployment(deployment_id)["status"] not in TERMINAL:
+            session.call("/dms/node/deployment/shutdown", {"ID": deployment_id, "GraceSeconds": 0})
+            limit = time.monotonic() + STOP_TIMEOUT_S
+            while session.deployment(deployment_id)["status"] not in TERMINAL and time.monotonic() < limit:
+                time.sleep(POLL_S)
 
 
 def _log(session: Session, deployment_id: str) -> str:
@@ -174,32 +227,17 @@ def _node(session: Session) -> answers.Node:
         time.sleep(POLL_S)
 
 
-def _dms(session: Session, *args: str) -> str:
-    """Run another verb on the same home and return its stdout. Its progress goes to stderr."""
+def _create_login_link(session: Session) -> str:
     done = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "dmsweb.cli",
-            *args,
-            *(["--json"] if session.json and args[0] == "up" else []),
-        ],
-        env=_without_url() | {"DMS_HOME": str(session.home.root)},
+        [sys.executable, "-P", "-m", "dmsweb.cli", "people", "login-link", "--json"],
+        env={**os.environ, "DMS_HOME": str(session.home.root)},
         stdout=subprocess.PIPE,
         text=True,
         check=False,
     )
     if done.returncode:
-        if session.json:
-            raise _forwarded(done.stdout, f"{DMS} {' '.join(args)}")
-        raise Refusal("failed", f"{DMS} {' '.join(args)} failed", hint="the lines above give the reason")
-    if args[0] == "up":
-        sys.stderr.write(done.stdout)
-    return done.stdout
-
-
-def _without_url() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if name not in REMOTE_VARIABLES}
+        raise _forwarded(done.stdout, f"{DMS} people login-link")
+    return str(json.loads(done.stdout)["login_url"])
 
 
 def _forwarded(stdout: str, command: str) -> Refusal:
@@ -213,7 +251,7 @@ def _forwarded(stdout: str, command: str) -> Refusal:
     return Refusal(code, detail, hint=str(document.get("hint", "")))
 
 
-def _people(out: Output, answer: dict[str, Any], once: bool) -> None:
+def _print_result(out: Output, answer: Result) -> None:
     line = out.line
     if answer["status"] == "Completed" or answer["log"]:
         line(f"\n{answer['status']} with the {answer['executor']} executor; its log:\n")
@@ -224,5 +262,7 @@ def _people(out: Output, answer: dict[str, Any], once: bool) -> None:
         next_step(out, answer["reasons"])
     if answer["submit_to_running_s"] is not None:
         line(f"time from submit to running: {answer['submit_to_running_s']} s")
-    if not once:
-        line(f"open the dashboard (the link works once): {answer['url']}\nstop the site with {DMS} down")
+    if answer["url"]:
+        line(f"open the dashboard (the link works once): {answer['url']}")
+        line(f"stop the site with {DMS} site down")
+    line(f"{DMS} doctor shows what else this machine can run, and what to install for it")

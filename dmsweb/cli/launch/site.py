@@ -86,7 +86,7 @@ def up(
         session.show(before, f"already running: {before['url']}")
         return
     if port is None:
-        port = _wanted_port()
+        port = read_port_variable()
     if port is None:
         port = control.remembered_port(home) or DEFAULT_PORT
     if before["did"] is None:
@@ -129,7 +129,8 @@ def _name_set(name: str | None, *, ask: bool) -> None:
         os.environ[SITE_NAME] = name
 
 
-def _wanted_port() -> int | None:
+def read_port_variable() -> int | None:
+    """Return the port in DMS_PORT, if it is set."""
     text = os.environ.get("DMS_PORT", "")
     if text and not (text.isascii() and text.isdecimal() and int(text) <= 65535):
         raise Refusal("cannot_start", f"DMS_PORT is {text!r}", hint="set it to a number from 0 to 65535")

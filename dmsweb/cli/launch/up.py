@@ -20,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.assets import assets
+from dmsweb.launch.bytecode import bytecode_ensure
 from dmsweb.launch.doctor import examine
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.environment import SetUpFault
@@ -100,6 +101,7 @@ def bring_up(home: Home, bind: str, port: int, *, detach: bool) -> tuple[control
             status=500,
         ) from None
     os.environ["DMS_HOME"] = str(home.root)  # child processes need it, too, if --home chose the home
+    bytecode_ensure()  # before collectstatic, which imports most of the code
     assets_ensure()
     started = control.start(home, bind, port, detach=detach)
     found: dict[str, Any] = {}
@@ -142,17 +144,17 @@ def admin_lines(admin: dict[str, str]) -> list[str]:
     if in_journal():
         # Everybody who can read the journal would see the password, for as long as the journal is kept.
         first = [
-            f"to log in, run {DMS} user login-link as the user of this service; the password is written to no log"
+            f"to log in, run {DMS} people login-link as the user of this service; the password is written to no log"
         ]
     else:
         first = [
             f"admin name: {admin['name']}   password: {admin['password']}",
-            f"  (shown only this once; {DMS} user login-link creates a link that needs no password)",
+            f"  (shown only this once; {DMS} people login-link creates a link that needs no password)",
         ]
     return [
         *first,
         "next: log in and choose Set up this site",
-        f"  or: {DMS} onboard offers half of this machine,",
+        f"  or: {DMS} machines onboard offers half of this machine,",
         f"  then {DMS} deploy -f examples/hello.yaml --wait runs something on it",
     ]
 

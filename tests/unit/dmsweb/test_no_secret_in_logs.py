@@ -146,6 +146,6 @@ def test_the_first_password_is_not_written_to_the_journal(monkeypatch: pytest.Mo
     output = os.fstat(1)
     monkeypatch.setenv("JOURNAL_STREAM", f"{output.st_dev}:{output.st_ino}")
     told = "\n".join(admin_lines(admin))
-    assert "S3cr3t" not in told and "./dms user login-link" in told
+    assert "S3cr3t" not in told and "./dms people login-link" in told
     monkeypatch.setenv("JOURNAL_STREAM", "1:2")  # of the shell that this one was started from
     assert "S3cr3t" in "\n".join(admin_lines(admin))

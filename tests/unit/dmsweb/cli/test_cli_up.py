@@ -28,6 +28,6 @@ def printed(path: Path, stream: str) -> str:
 def test_the_first_password_is_not_printed_to_the_journal(tmp_path: Path) -> None:
     logged = printed(tmp_path / "journal", "{here}")
     assert "SECRET" not in logged
-    assert "./dms user login-link" in logged
+    assert "./dms people login-link" in logged
     # A shell that somebody has started in a service inherits the variable, and prints elsewhere.
     assert "password: SECRET" in printed(tmp_path / "terminal", "1:2")
