@@ -63,8 +63,14 @@ class Header(tarfile.TarInfo):
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
         """Read a header. Only a block of zeros is the end."""
+        return cls._frombuf(buf, encoding, errors)
+
+    @classmethod
+    def _frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str, **options: bool) -> Self:
+        # In newer patch releases of Python, `TarFile` calls this method and bypasses `frombuf`.
+        parse = getattr(super(), "_frombuf", super().frombuf)
         try:
-            header = super().frombuf(buf, encoding, errors)
+            header: Self = parse(buf, encoding, errors, **options)
         except tarfile.HeaderError as error:
             if buf.count(0) == tarfile.BLOCKSIZE:
                 raise
