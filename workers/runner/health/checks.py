@@ -10,7 +10,7 @@ import http.client
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -109,13 +109,13 @@ def _http(
     spec: HealthcheckSpec, endpoint: Endpoint, wire_to: Callable[[int, int], Wire], began: float
 ) -> Answer:
     limit = NUMBERS.health_answer_max_bytes
-    with closing(wire_to(endpoint.port, limit + HEAD_BYTES)) as wire:
+    with closing(wire_to(endpoint.port, limit + HEAD_BYTES)) as wire, ExitStack() as stack:
         wire.send(
             f"GET {endpoint.target} HTTP/1.1\r\nHost: {endpoint.host}\r\nUser-Agent: dms-healthcheck\r\n"
             "Accept: */*\r\nConnection: close\r\n\r\n".encode()
         )
         stream: Any = wire  # HTTPResponse needs only the method `makefile` of a socket
-        response = http.client.HTTPResponse(stream, method="GET")
+        response = stack.enter_context(http.client.HTTPResponse(stream, method="GET"))
         response.begin()
         what = f"GET {endpoint.target[: health.EXCERPT]} -> {response.status}"
         if not health.status_is_good(spec.status, response.status):
