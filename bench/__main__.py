@@ -38,7 +38,7 @@ def engine() -> Iterator[None]:
     """
     from tests.launcher.engine import docker_engine
 
-    with tempfile.TemporaryDirectory(prefix="dms-engine-") as folder, docker_engine(Path(folder)):
+    with docker_engine():
         yield
 
 

@@ -99,6 +99,10 @@ INSTALLED_APPS = [
     "workers",
     "dmsweb.pages",
 ]
+# Only a checkout has the generators of the manual, and the tests.
+if (BASE_DIR / "devtools").is_dir():
+    INSTALLED_APPS.append("devtools")
+    TEST_RUNNER = "tests.launcher.django_runner.Runner"
 MIDDLEWARE = [
     "dmsweb.middleware.RequestIdMiddleware",
     "django.middleware.security.SecurityMiddleware",
@@ -116,7 +120,6 @@ MIDDLEWARE = [
     "dmsweb.middleware.RefusedMiddleware",
     "dmsweb.accounts.password.middleware.BusyMiddleware",
 ]
-TEST_RUNNER = "tests.launcher.runner.Runner"
 ROOT_URLCONF = "dmsweb.urls"
 ASGI_APPLICATION = "dmsweb.asgi.application"
 TEMPLATES = [

@@ -22,6 +22,7 @@ import pytest
 from tests.support import engine, migrated, services
 from tests.support.examples import examples, tries_all
 from tests.support.home import HOME, on_postgresql
+from tests.support.site import INTERRUPTED
 from tests.support.testbed import SHARED, shared_testbed, testbed
 
 if TYPE_CHECKING:
@@ -120,6 +121,17 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
         nextitem is None or "shared_testbed" not in fixtures_of(nextitem)
     ):
         SHARED.end()
+
+
+def pytest_keyboard_interrupt() -> None:
+    """Let the sites remove what their tests could not."""
+    INTERRUPTED.set()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish() -> None:
+    """Take the shared test-bed down if the run has ended early."""
+    SHARED.end()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

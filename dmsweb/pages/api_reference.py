@@ -12,8 +12,9 @@ from drf_spectacular.views import SpectacularSwaggerSplitView
 from pydantic.json_schema import JsonSchemaValue
 from rest_framework.request import Request
 
-from dmsweb.api.answers.stub import DOCUMENT
+from capabilities.rules.product import ROOT
 
+DOCUMENT = ROOT / "docs" / "openapi.json"
 # Swagger's viewer needs inline styles and icons from data URLs. Scripts must still come from this site.
 VIEWER_POLICY = (
     "default-src 'self'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "

@@ -68,6 +68,7 @@ def project(site: Site, tmp_path: Path) -> Project:
     return made
 
 
+@pytest.mark.ci
 def test_only_what_has_changed_is_replaced_and_a_rollback_brings_it_back(
     site: Site, project: Project
 ) -> None:

@@ -19,6 +19,7 @@ def _engine() -> None:
     require("docker")
 
 
+@pytest.mark.ci
 def test_each_line_comes_back_in_a_folder_and_one_command_repeats_the_failed_one(
     site: Site, tmp_path: Path
 ) -> None:

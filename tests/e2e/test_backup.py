@@ -44,6 +44,7 @@ def lose(site: Site) -> None:
     site.home.rename(site.home.with_name("lost"))
 
 
+@pytest.mark.ci
 def test_saved_while_it_runs_and_restored_onto_an_empty_home(tmp_path: Path) -> None:
     require("docker")
     file = tmp_path / "site.dmsbackup"

@@ -34,6 +34,7 @@ def array(site, name):
     return site.ask("/dms/node/deployment/info/array", ID=name)["Array"]
 
 
+@pytest.mark.ci
 def test_waiting_work_holds_no_room_outlasts_its_deadline_and_gets_the_results(site):
     first = gated(site, "first")
     held = site.json("resources")["allocated"]

@@ -95,6 +95,7 @@ def test_a_plan_says_what_deploying_does_and_changes_nothing(live: Site, tmp_pat
     assert "64 cores" in live.cli("show", failed["ID"]).stdout
 
 
+@pytest.mark.ci
 def test_what_does_not_fit_waits_its_turn(live: Site, tmp_path: Path) -> None:
     first = working.deploy(live, tree(0.8))
     working.reached(live, first, "Running")

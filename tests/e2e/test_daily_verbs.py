@@ -97,6 +97,7 @@ def following(project: Project, *words: str) -> Iterator[subprocess.Popen[str]]:
             process.kill()
 
 
+@pytest.mark.ci
 def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> None:
     assert [line.split()[0] for line in project.dms("ps").splitlines()] == ["daily", "service", "db", "web"]
     assert [row["name"] for row in json.loads(project.dms("ps", "web", "--json"))["allocations"]] == ["web"]

@@ -42,6 +42,7 @@ def cp(site: Site, *words: str, data: bytes = b"") -> subprocess.CompletedProces
     return subprocess.run(line, input=data, capture_output=True, timeout=120, env=environment)
 
 
+@pytest.mark.ci
 def test_a_folder_goes_there_and_back_unchanged(site: Site, deployment: str, tmp_path: Path) -> None:
     source = tmp_path / "work"
     (source / "empty").mkdir(parents=True)

@@ -71,6 +71,7 @@ def said(port: int, data: bytes = b"") -> bytes:
     return b"".join(parts)
 
 
+@pytest.mark.ci
 def test_bytes_come_back_unchanged_over_a_restart_of_the_allocation(site: Site, deployment: str) -> None:
     blob = os.urandom(BLOB_BYTES)
     with (

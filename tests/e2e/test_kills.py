@@ -48,6 +48,7 @@ def unharmed(site: Site, services: dict[str, str]) -> dict[str, object]:
     return state
 
 
+@pytest.mark.ci
 def test_a_killed_worker_is_replaced_and_loses_nothing(
     live: Site, services: dict[str, str], tmp_path: Path
 ) -> None:

@@ -25,6 +25,7 @@ def containers_of(deployment_id: str) -> list[str]:
         client.close()
 
 
+@pytest.mark.ci
 def test_a_task_runs_to_its_end_and_everybody_agrees(site: Site) -> None:
     require("docker")
     answer = site.json("deploy", "-f", str(EXAMPLES / "hello.yaml"), "--wait")
@@ -43,6 +44,7 @@ def test_a_task_runs_to_its_end_and_everybody_agrees(site: Site) -> None:
     assert left["free"] == left["onboarded"]
 
 
+@pytest.mark.ci
 def test_a_service_runs_until_it_is_shut_down(site: Site, tmp_path: Path) -> None:
     require("docker")
     spec = tmp_path / "service.yaml"
@@ -71,6 +73,7 @@ def test_a_service_runs_until_it_is_shut_down(site: Site, tmp_path: Path) -> Non
     assert site.json("resources")["allocated"]["cpu_cores"] == 0
 
 
+@pytest.mark.ci
 def test_a_client_reaches_a_server_by_its_name(site: Site) -> None:
     require("docker")
     answer = site.json("deploy", "-f", str(EXAMPLES / "web-and-client.yaml"), "--wait", timeout_s=180)

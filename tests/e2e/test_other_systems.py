@@ -32,6 +32,7 @@ def on_macos(home: Path, *words: str, site: Site | None = None) -> subprocess.Co
     )
 
 
+@pytest.mark.ci
 def test_the_command_line_uses_a_site_elsewhere(site: Site, tmp_path: Path) -> None:
     (tmp_path / "input.txt").write_text("from a laptop\n")
     command = ("sh", "-c", "mkdir out; rev input.txt > out/result.txt; cat input.txt")

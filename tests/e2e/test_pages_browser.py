@@ -148,6 +148,7 @@ def test_the_editor_says_what_may_stand_there_and_puts_it_in_once(window: Visito
     assert window.violations() == []
 
 
+@pytest.mark.ci
 def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     require("bwrap")
     page = window.open("/deployments/new/?mode=text")

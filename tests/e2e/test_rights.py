@@ -25,6 +25,7 @@ def deployment(site: Site) -> str:
     return made
 
 
+@pytest.mark.ci
 def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deployment: str) -> None:
     site.cli("user", "add", "follower", "--role", "viewer")
     site.cli("share", deployment, "follower")

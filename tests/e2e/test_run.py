@@ -23,6 +23,7 @@ def onboarded(site: Site) -> Site:
     return site
 
 
+@pytest.mark.ci
 def test_the_streams_and_the_exit_code_are_the_commands(onboarded: Site) -> None:
     done = onboarded.cli("run", IMAGE, "--", "sh", "-c", "echo out; echo err >&2; exit 7", check=False)
     assert (done.returncode, done.stdout) == (7, "out\n")
@@ -127,6 +128,7 @@ def test_its_time_is_up(onboarded: Site) -> None:
     assert not containers(json.loads(done.stdout)["id"])
 
 
+@pytest.mark.ci
 def test_ctrl_c_shuts_it_down(onboarded: Site) -> None:
     environment = os.environ | {"DMS_HOME": str(onboarded.home)}
     command = [str(ROOT / "dms"), "run", "--name", "ctrl-c", IMAGE, "--", "sh", "-c", "echo begun; sleep 600"]
@@ -149,6 +151,7 @@ def test_ctrl_c_shuts_it_down(onboarded: Site) -> None:
     wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=["term", "hup"])
 def test_a_signal_that_comes_twice_shuts_it_down_and_removes_it(onboarded: Site, number: int) -> None:
     name, job = f"signal-{number}", "trap exit TERM; echo begun; sleep 600 & wait"

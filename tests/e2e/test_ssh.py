@@ -168,6 +168,7 @@ def test_a_command_gets_its_input_and_gives_both_streams_and_its_code(computer, 
     commands_work(computer, "Box.dms")
 
 
+@pytest.mark.ci
 def test_scp_and_sftp_need_no_program_in_the_image(computer, box):
     copies_work(computer, "one.Box.dms")
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e import working
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
 
+@pytest.mark.ci
 def test_a_stopped_service_starts_again_with_its_volume_and_port(site: Site) -> None:
     require("docker")
     tree = working.ensemble(

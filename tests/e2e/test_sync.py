@@ -33,6 +33,7 @@ def differences(one, other):
     return subprocess.run(words, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.ci
 def test_a_folder_goes_there_and_back_and_only_changes_travel_again(site, folder, tmp_path):
     assert site.json("volume", "sync", str(folder), "scans")["sent_bytes"] >= 24 * MIB
     seen = site.cli(

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import docker
+import pytest
 import yaml
 
 from tests.support.remains import routers
@@ -105,6 +106,7 @@ def listens(address: str, port: int) -> bool:
         return link.connect_ex((address, port)) == 0
 
 
+@pytest.mark.ci
 def test_two_nodes_land_on_two_other_sites_answer_and_leave_nothing(idle: Bed, tmp_path: Path) -> None:
     one, two, three = idle.sites
     # A node opens its firewall only to sites that have answered it. Until then, work uses the private network.

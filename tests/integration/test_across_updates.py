@@ -130,6 +130,7 @@ def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: 
     assert twice(runs_on(two.docker, began, time.time(), f"{LABEL}.allocation")) == []
 
 
+@pytest.mark.ci
 def test_a_version_that_crashes_at_a_provider_shows_its_last_lines(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     tree = spread(n=(two, "a"))

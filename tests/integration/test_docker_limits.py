@@ -21,6 +21,8 @@ from workers.executors.base import State
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 
+pytestmark = pytest.mark.ci
+
 SOCKET = engine_socket()
 REFUSED = {
     "NanoCpus": "NanoCPUs can not be set, as your kernel does not support CPU CFS scheduler",

@@ -22,6 +22,8 @@ from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 
+pytestmark = pytest.mark.ci
+
 SOCKET = Path(engine_socket())
 
 

@@ -20,6 +20,8 @@ from workers.executors.docker.rules import container as spec
 from workers.images.base import REFERENCE
 from workers.storage.volume import folders
 
+pytestmark = pytest.mark.ci
+
 
 def test_exit_codes_and_causes(rig: Rig) -> None:
     for command, cause, code, words in (

@@ -55,7 +55,17 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Pat
     folder = tmp_path_factory.mktemp("redis-tls")
     proxy = TlsProxy(folder)  # only for its certificate
     port = free_port()
-    command = [require("redis"), "--port", "0", "--tls-port", str(port), "--bind", "127.0.0.1", "--save", ""]
+    command = [
+        require("system_redis"),
+        "--port",
+        "0",
+        "--tls-port",
+        str(port),
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+    ]
     command += ["--tls-cert-file", str(proxy.certificate), "--tls-key-file", str(folder / "key.pem")]
     command += [
         "--tls-ca-cert-file",

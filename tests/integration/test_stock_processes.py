@@ -203,7 +203,10 @@ def refusal_of(stock: Stock, line: str) -> str:
 
 def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
     stock = Stock(tmp_path / "home")
-    said = stock.manage("test", "tests.unit.test_layout", "-k", "twenty_files", "--failfast", "-v", "2")
-    assert "test_a_folder_has_at_most_twenty_files PASSED" in said and "1 passed" in said
+    said = stock.manage("test", "tests.unit.test_layout", "-k", "only_the_gate", "--failfast", "-v", "2")
+    assert (
+        "test_only_the_gate_asks_for_budget_quota_consent_and_allowances PASSED" in said
+        and "1 passed" in said
+    )
     assert "no tests are called nosuch" in stock.manage("test", "nosuch", code=1)
     assert not stock.home.exists()

@@ -1,1 +1,1 @@
-"""`./dms test`: install what the tests need, as far as this machine allows it, and run pytest."""
+"""What `./dms test` and the scripts in `.ci` run: it prepares the machine and starts pytest."""

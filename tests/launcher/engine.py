@@ -6,12 +6,14 @@ import contextlib
 import os
 import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from dmsweb.launch.doctor.containers import engine
 from dmsweb.launch.environment import say
+from dmsweb.launch.processes.logs import last_line
 
 START_TIMEOUT_S = 40.0
 STOP_TIMEOUT_S = 20.0
@@ -20,26 +22,27 @@ ATTEMPTS = 2
 
 
 @contextlib.contextmanager
-def docker_engine(folder: Path) -> Iterator[None]:
+def docker_engine() -> Iterator[None]:
     """Start an engine for the duration of the block if none is running."""
-    process = None
     program = shutil.which("dockerd", path=f"{os.environ.get('PATH', '')}:/usr/sbin:/usr/local/sbin")
-    if os.getuid() == 0 and program and not os.environ.get("DOCKER_HOST") and not engine().ok:
-        for _ in range(ATTEMPTS):
-            process = _start(program, folder)
-            if process:
-                break
-        else:
-            say(f"dockerd does not start, see {folder / 'dockerd.log'}")
-    try:
+    with contextlib.ExitStack() as stack:
+        if os.getuid() == 0 and program and not os.environ.get("DOCKER_HOST") and not engine().ok:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dms-dockerd-")))
+            for _ in range(ATTEMPTS):
+                if process := _start(program, folder):
+                    stack.callback(_stop, process)
+                    break
+            else:
+                say(f"dockerd does not start: {last_line(folder / 'dockerd.log')}")
         yield
-    finally:
-        if process:
-            process.terminate()
-            try:
-                process.wait(STOP_TIMEOUT_S)
-            except subprocess.TimeoutExpired:
-                process.kill()
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    process.terminate()
+    try:
+        process.wait(STOP_TIMEOUT_S)
+    except subprocess.TimeoutExpired:
+        process.kill()
 
 
 def _start(program: str, folder: Path) -> subprocess.Popen[bytes] | None:

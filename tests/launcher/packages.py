@@ -1,4 +1,4 @@
-"""The programs that tests need: Debian's, which only root installs, and newer ones from conda-forge."""
+"""Installs what tests need. Only the scripts in `.ci` install system packages."""
 
 from __future__ import annotations
 
@@ -7,76 +7,88 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 
-from dmsweb.launch.environment import say
+from capabilities.rules.product import ROOT
+from dmsweb.launch.environment import ensure, say
+from dmsweb.launch.optional import network_ensure
 
-# The packages for each program (searched on PATH and in the sbin folders) or file.
-WANTED = {
-    "dockerd": ("docker.io", "iptables"),
-    "iptables": ("iptables",),
-    "bwrap": ("bubblewrap",),
-    "unshare": ("util-linux",),
-    "redis-server": ("redis-server",),
-    "chromium-headless-shell": ("chromium-headless-shell", "fonts-liberation"),
-    "go": ("golang-go",),
-    "docker-registry": ("docker-registry",),
-    # The tests check the settings in deploy/ with these.
-    "nginx": ("nginx",),
-    "caddy": ("caddy",),
-    "/usr/lib/postgresql/*/bin/initdb": ("postgresql",),
-    # A test-bed with three hosts runs the files of deploy/hosts with these.
-    "patroni": ("patroni", "python3-etcd"),
-    "etcd": ("etcd-server",),
-    "envsubst": ("gettext-base",),
-    "/bin/busybox": ("busybox-static",),
-    "ip": ("iproute2",),
-    # The firewall and the routers of private networks are made of these.
-    "nft": ("nftables",),
-    "wg": ("wireguard-tools",),
-    "wireguard-go": ("wireguard-go",),
-    "dnsmasq": ("dnsmasq-base",),
-    "conntrack": ("conntrack",),
-    # Backups are restic's. The tests reach a repository over SFTP, too.
-    "restic": ("restic",),
-    "/usr/lib/openssh/sftp-server": ("openssh-sftp-server",),
-    # The bench `network` measures with it.
-    "iperf3": ("iperf3",),
-    "qemu-system-x86_64": ("qemu-system-x86",),
-    "qemu-img": ("qemu-utils",),
-    "qemu-ga": ("qemu-guest-agent",),
-    # The kernel of the guests that tests start.
-    "/boot/vmlinuz-*": ("linux-image-cloud-amd64",),
-    # Their boot loaders, firmware and SSH, and who logs in.
-    "syslinux": ("syslinux",),
-    "/usr/lib/grub/i386-pc/boot.img": ("grub-pc-bin",),
-    "/usr/lib/grub/x86_64-efi/linux.mod": ("grub-efi-amd64-bin",),
-    "/usr/share/OVMF/OVMF_CODE_4M.fd": ("ovmf",),
-    "sfdisk": ("fdisk",),
-    "lz4": ("lz4",),
-    "xz": ("xz-utils",),
-    "zstd": ("zstd",),
-    "dropbear": ("dropbear-bin",),
-    "ssh": ("openssh-client",),
-    # They judge `ssh` and `volume sync`, and the bench `ssh` compares with them.
-    "rsync": ("rsync",),
-    "sshfs": ("sshfs",),
-    "sshd": ("openssh-server",),
-    # Some tests make a Debian of their own with it.
-    "debootstrap": ("debootstrap",),
-    # A test starts deploy/compose.yaml with it.
-    "docker-compose": ("docker-compose",),
-    # One package of the libp2p network is compiled.
-    "gcc": ("gcc", "libc6-dev"),
-    "/usr/include/*/gmp.h": ("libgmp-dev",),
-}
-# Debian 12 has no Compose and no Buildx of today. They judge the translation and the builds.
-# MinIO is the S3 server for backups.
-FROM_CONDA_FORGE = {
-    "docker-compose": "docker-compose",
-    "docker-buildx": "docker-buildx",
-    "minio": "minio-server",
+
+@dataclass(frozen=True, slots=True)
+class PackageGroup:
+    """Names of packages, each under the program or file that shows that they are installed."""
+
+    debian: dict[str, str] = field(default_factory=dict)
+    conda_forge: dict[str, str] = field(default_factory=dict)
+
+
+# `.ci/run` needs these, and so do most parts of a release.
+BASE = PackageGroup(
+    debian={
+        "dockerd": "docker.io",
+        "iptables": "iptables",
+        "bwrap": "bubblewrap",
+        "unshare": "util-linux",
+        "redis-server": "redis-server",
+        "chromium-headless-shell": "chromium-headless-shell fonts-liberation",
+        "/usr/lib/postgresql/*/bin/initdb": "postgresql",
+        "/bin/busybox": "busybox-static",
+        "restic": "restic",
+        "ssh": "openssh-client",
+        # The firewall and the routers of private networks are made of these.
+        "ip": "iproute2",
+        "nft": "nftables",
+        "wg": "wireguard-tools",
+        "wireguard-go": "wireguard-go",
+        "dnsmasq": "dnsmasq-base",
+        "conntrack": "conntrack",
+        # One package of the libp2p network is compiled.
+        "gcc": "gcc libc6-dev",
+        "/usr/include/*/gmp.h": "libgmp-dev",
+    },
+    # Debian 12 has no current Compose, which judges the translation. MinIO is the S3 server.
+    conda_forge={"docker-compose": "docker-compose", "minio": "minio-server"},
+)
+# A part of tests/parts.toml names the further groups that it needs.
+GROUPS = {
+    "bench": PackageGroup({"iperf3": "iperf3", "sshd": "openssh-server"}),
+    "buildx": PackageGroup(conda_forge={"docker-buildx": "docker-buildx"}),
+    "compose-1": PackageGroup({"docker-compose": "docker-compose"}),
+    "debootstrap": PackageGroup({"debootstrap": "debootstrap"}),
+    "go": PackageGroup({"go": "golang-go"}),
+    "patroni": PackageGroup(
+        {"patroni": "patroni python3-etcd", "etcd": "etcd-server", "envsubst": "gettext-base"}
+    ),
+    "proxies": PackageGroup({"nginx": "nginx", "caddy": "caddy"}),
+    "registry": PackageGroup({"docker-registry": "docker-registry"}),
+    "ssh": PackageGroup(
+        {
+            "dropbear": "dropbear-bin",
+            "/usr/lib/openssh/sftp-server": "openssh-sftp-server",
+            "rsync": "rsync",
+            "sshfs": "sshfs",
+        }
+    ),
+    "vm": PackageGroup(
+        {
+            "qemu-system-x86_64": "qemu-system-x86",
+            "qemu-img": "qemu-utils",
+            # Tests build their guests from these.
+            "qemu-ga": "qemu-guest-agent",
+            "/boot/vmlinuz-*": "linux-image-cloud-amd64",
+            "syslinux": "syslinux",
+            "/usr/lib/grub/i386-pc/boot.img": "grub-pc-bin",
+            "/usr/lib/grub/x86_64-efi/linux.mod": "grub-efi-amd64-bin",
+            "/usr/share/OVMF/OVMF_CODE_4M.fd": "ovmf",
+            "sfdisk": "fdisk",
+            "lz4": "lz4",
+            "xz": "xz-utils",
+            "zstd": "zstd",
+            "dropbear": "dropbear-bin",
+        }
+    ),
 }
 CONDA_FORGE = Path(sys.prefix, "conda-forge")
 SERVICES = (
@@ -94,34 +106,56 @@ SERVICES = (
     "rsync",
 )
 POLICY = Path("/usr/sbin/policy-rc.d")
-CLUSTER = Path("/etc/postgresql-common/createcluster.conf")
+CLUSTER = Path("/etc/postgresql-common/createcluster.d/dms-tests.conf")
 
 
-def missing() -> list[str]:
+def install_dev_packages() -> None:
+    """Install pytest, the linters and the type checker into the virtual environment."""
+    ensure(Path(sys.prefix), ROOT, "requirements/dev.txt")
+
+
+def install_python_packages() -> None:
+    """Install all Python packages of the tests into the virtual environment."""
+    install_dev_packages()
+    network_ensure(Path(sys.prefix), ROOT)
+
+
+def install_system_packages(group_names: Iterable[str] = ()) -> None:
+    """Install what this machine lacks of the base packages and of the named groups."""
+    groups = [BASE, *(GROUPS[name] for name in group_names)]
+    _install_from_debian(find_missing_debian_packages(groups))
+    _install_from_conda_forge(groups)
+
+
+def find_missing_debian_packages(groups: Iterable[PackageGroup]) -> list[str]:
     """Return the packages whose programs this machine lacks."""
-    path = os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"])
-    names: list[str] = []
-    for wanted, packages in WANTED.items():
-        found = any(Path("/").glob(wanted[1:])) if wanted.startswith("/") else shutil.which(wanted, path=path)
-        if not found:
-            names += [name for name in packages if name not in names]
-    return names
+    missing: set[str] = set()
+    for group in groups:
+        for program, packages in group.debian.items():
+            if not _is_installed(program):
+                missing.update(packages.split())
+    return sorted(missing)
 
 
-def install() -> None:
-    """Install missing packages. Tests that need others are skipped with the reason."""
-    _install_from_debian()
-    _install_from_conda_forge()
+def _is_installed(program: str) -> bool:
+    if program.startswith("/"):
+        return any(Path("/").glob(program[1:]))
+    return bool(
+        shutil.which(program, path=os.pathsep.join([os.environ.get("PATH", ""), "/usr/sbin", "/sbin"]))
+    )
 
 
-def _install_from_conda_forge() -> None:
+def _install_from_conda_forge(groups: Iterable[PackageGroup]) -> None:
     names = [
-        package for name, package in FROM_CONDA_FORGE.items() if not (CONDA_FORGE / "bin" / name).exists()
+        package
+        for group in groups
+        for program, package in group.conda_forge.items()
+        if not (CONDA_FORGE / "bin" / program).exists()
     ]
     if not names:
         return
     if not shutil.which("micromamba"):
-        say(f"without micromamba, the tests that need {', '.join(names)} of conda-forge are skipped")
+        say(f"install micromamba: some tests need {', '.join(names)} from conda-forge")
         return
     say(f"installing {', '.join(names)} from conda-forge")
     verb = "install" if CONDA_FORGE.exists() else "create"
@@ -131,12 +165,11 @@ def _install_from_conda_forge() -> None:
     )
 
 
-def _install_from_debian() -> None:
-    names = missing()
+def _install_from_debian(names: list[str]) -> None:
     if not names:
         return
     if os.getuid() != 0 or not shutil.which("apt-get"):
-        say(f"not installed on this machine: {', '.join(names)} (tests that need them are skipped)")
+        say(f"some tests need these Debian packages, which only root can install: {', '.join(names)}")
         return
     say(f"installing {', '.join(names)}")
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
@@ -165,8 +198,8 @@ def _services_stay_off() -> Iterator[None]:
     try:
         yield
     finally:
-        if POLICY in made:
-            POLICY.unlink()
+        for path in made:
+            path.unlink()
         for name in SERVICES:
             if name not in before and _enabled(name):
                 subprocess.run(["systemctl", "disable", name], capture_output=True, check=False)
@@ -185,3 +218,9 @@ def _run(command: list[str], environment: dict[str, str]) -> bool:
         words = (done.stderr or done.stdout).strip().splitlines()[-2:]
         say(f"{' '.join(command[:2])} failed: {' '.join(words)}")
     return done.returncode == 0
+
+
+if __name__ == "__main__":
+    if unknown := set(sys.argv[1:]) - set(GROUPS):
+        sys.exit(f"no group of packages is called {min(unknown)}; name some of: {', '.join(GROUPS)}")
+    install_system_packages(sys.argv[1:])

@@ -1,4 +1,4 @@
-"""Reads `tests/parts.toml`, which says in which run each test is."""
+"""Reads `tests/parts.toml`, which sorts the test modules into the parts of `.ci/release`."""
 
 from __future__ import annotations
 
@@ -10,32 +10,26 @@ from functools import cache
 from typing import Final
 
 from capabilities.rules.product import ROOT
-from capabilities.rules.refusal import Refusal
 
 TESTS: Final = ROOT / "tests"
-# The two steps of `./dms test`, and the word for all parts of `.ci/release`.
-GUARDS, QUICK, ALL = "guards", "quick", "all"
-UNIT: Final = "unit/"
 
 
 @dataclass(frozen=True, slots=True)
-class Suite:
-    """A part of `.ci/release`. `modules` has patterns of paths below `tests/`.
-
-    A part with a `database` or an `engine` repeats tests of other runs with that one.
-    `sites`: so many run in each of its tests, which leaves room for fewer of them at once.
-    """
+class Part:
+    """The tests of one subject. `tests/parts.toml` explains the fields."""
 
     name: str
     about: str
     modules: Sequence[str]
+    packages: Sequence[str] = ()
+    sites: int = 1
+    exclusive: bool = False
     database: str = "sqlite"
     engine: str | None = None
-    sites: int = 1
 
     @property
-    def repeats(self) -> bool:
-        """Whether its tests belong to other runs, too."""
+    def is_repeat(self) -> bool:
+        """Whether it runs modules of other parts again, on another database or engine."""
         return self.database != "sqlite" or self.engine is not None
 
     def matches(self, module: str) -> bool:
@@ -44,59 +38,33 @@ class Suite:
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
-    """The whole file. `guards` and `real` name modules, or single tests as `module::test`."""
+class PartsFile:
+    """The whole file."""
 
-    guards: Sequence[str]
-    real: Sequence[str]
-    release: Mapping[str, Suite]
+    parts: Mapping[str, Part]
+    document_readers: Sequence[str] = ()
 
-    def subject_of(self, module: str) -> str | None:
-        """Return the part to which a module belongs, which is the first that matches; None if there is none."""
-        return next(
-            (one.name for one in self.release.values() if not one.repeats and one.matches(module)), None
-        )
-
-    def has_module(self, run: str, module: str) -> bool:
-        """Say whether a run may have tests of the module."""
-        if run == GUARDS:
-            return module in _modules(self.guards)
-        if run == QUICK:
-            return module.startswith(UNIT) or module in _modules(self.real)
-        part = self.release[run]
-        return part.matches(module) if part.repeats else self.subject_of(module) == run
-
-    def has_test(self, run: str, module: str, test: str, *, long: bool, sampled: bool) -> bool:
-        """Say whether a run has a test. A `sampled` one tries more examples in a part than in `./dms test`.
-
-        A part runs a module with real things whole, because a test there may continue the work of the one before.
-        """
-        names = {module, f"{module}::{test}", f"{module}::{test.partition('[')[0]}"}
-        guard, unit = not long and not names.isdisjoint(self.guards), module.startswith(UNIT)
-        if run == GUARDS:
-            return guard
-        if run == QUICK:
-            return not (guard or long) if unit else not names.isdisjoint(self.real)
-        return self.has_module(run, module) and (self.release[run].repeats or not unit or long or sampled)
-
-    def named(self, names: Sequence[str]) -> list[Suite]:
-        """Return the parts with these names. Refusal lists the names that exist."""
-        if unknown := [name for name in names if name not in (ALL, *self.release)]:
-            raise Refusal(
-                "unknown_part",
-                f"the tests have no part {unknown[0]}",
-                hint=f"name {ALL}, or some of: {', '.join(self.release)}",
-            )
-        return [self.release[name] for name in (self.release if ALL in names else dict.fromkeys(names))]
-
-
-def _modules(names: Sequence[str]) -> set[str]:
-    return {name.partition("::")[0] for name in names}
+    def find_parts(self, module: str) -> list[Part]:
+        """Return the first part that matches the module, and the parts that repeat it."""
+        matching = [part for part in self.parts.values() if part.matches(module)]
+        subjects = [part for part in matching if not part.is_repeat]
+        return subjects[:1] + [part for part in matching if part.is_repeat]
 
 
 @cache
-def parts() -> Parts:
+def load_parts() -> PartsFile:
     """Return what the file says."""
     document = tomllib.loads((TESTS / "parts.toml").read_text(encoding="utf-8"))
-    release = {name: Suite(name, **fields) for name, fields in document["release"].items()}
-    return Parts(document["guards"], document["real"], release)
+    parts = {name: Part(name, **fields) for name, fields in document["release"].items()}
+    return PartsFile(parts, document["document_readers"])
+
+
+def list_modules() -> list[str]:
+    """Return the paths of all test modules, relative to `tests/`."""
+    paths = (path for path in TESTS.rglob("test_*.py") if "node_modules" not in path.parts)
+    return sorted(str(path.relative_to(TESTS)) for path in paths)
+
+
+def read_source(module: str) -> str:
+    """Return the text of a test module."""
+    return (TESTS / module).read_text(encoding="utf-8")

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Literal
 
-Effort = Literal["release", "soak"]
 EFFORT_VARIABLE = "DMS_TEST_EFFORT"
 SEED_VARIABLE = "DMS_TEST_SEED"
 

@@ -99,6 +99,12 @@ class Server:
             except TimeoutError:
                 os.kill(pid, signal.SIGKILL)
                 return None
+            except KeyboardInterrupt:
+                # The command must have ended before a fixture stops what it may be starting.
+                with suppress(ProcessLookupError, TimeoutError):
+                    os.kill(pid, signal.SIGINT)
+                    connection.recv(NUMBER.size, socket.MSG_WAITALL)
+                raise
             return code
 
 
@@ -125,6 +131,8 @@ def _libraries(network: int) -> socket.socket:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             pass_fds=[theirs.fileno()],
+            # After Ctrl-C, fixtures still need commands to stop their sites.
+            start_new_session=True,
         )
     return ours
 

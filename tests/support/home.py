@@ -8,16 +8,19 @@ from __future__ import annotations
 import gc
 import os
 import shutil
+import signal
+import sys
+import sysconfig
 import tempfile
 from pathlib import Path
 
 import pytest
 
 from capabilities.rules.garbage_collection import settled
-from dmsweb.launch.bytecode import bytecode_ensure
+from capabilities.rules.product import ROOT
+from dmsweb.launch.assets import assets_try
+from tests.launcher.pytest_run import DATABASE_VARIABLE, ROOT_VARIABLE
 
-ROOT_VARIABLE = "DMS_TEST_ROOT"
-DATABASE_VARIABLE = "DMS_TEST_DATABASE_URL"
 # What a developer's shell may carry and no test may depend on.
 FOREIGN = (
     "DATABASE_URL",
@@ -44,15 +47,12 @@ def on_postgresql() -> bool:
     return bool(os.environ.get(DATABASE_VARIABLE))
 
 
-def _own_home() -> Path:
-    """Make this process' home; the root is made by the first process and inherited by xdist's workers."""
-    root = os.environ.get(ROOT_VARIABLE)
-    if not root or "PYTEST_XDIST_WORKER" not in os.environ:
-        root = tempfile.mkdtemp(prefix="dms-test-")
+def _create_home() -> Path:
+    """Make this process' home. Its folder comes from the first process of the run, which may be this one."""
+    if OWNS_ROOT:
+        root = os.environ[ROOT_VARIABLE] = tempfile.mkdtemp(prefix="dms-test-")
         Path(root).chmod(0o711)  # a service under another user (PostgreSQL) reaches its own folder
-        os.environ[ROOT_VARIABLE] = root
-        bytecode_ensure()
-    home = Path(root, os.environ.get("PYTEST_XDIST_WORKER", "main"))
+    home = Path(os.environ[ROOT_VARIABLE], str(os.getpid()))
     home.mkdir(exist_ok=True)
     for name in FOREIGN:
         os.environ.pop(name, None)
@@ -72,12 +72,29 @@ def _own_home() -> Path:
     return home
 
 
-HOME = _own_home()
+def _prepare_checkout() -> None:
+    """Do what `./dms` does for its own environment, so that plain `pytest` works in any other."""
+    if not Path(sysconfig.get_path("purelib"), "dmsweb.pth").exists():
+        # Tests start processes with `python -P`, and in other folders.
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH")]))
+    # Otherwise each process of the run would compile the same files again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    sys.dont_write_bytecode = False
+    # A shell starts a background job with SIGINT ignored. Its children inherit that, and tests press Ctrl-C.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    assets_try()
+
+
+OWNS_ROOT = ROOT_VARIABLE not in os.environ
+HOME = _create_home()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests() -> None:
-    """Switch the garbage collector off: collecting the tests frees nothing, and it would take a tenth of the time."""
+    """Prepare the run, before pytest-django loads the settings."""
+    if "PYTEST_XDIST_WORKER" not in os.environ:
+        _prepare_checkout()
+    # Collecting the tests frees nothing, and the garbage collector would take a tenth of its time.
     gc.disable()
 
 
@@ -90,6 +107,6 @@ def pytest_runtestloop() -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Remove the homes when the first process ends."""
-    if "PYTEST_XDIST_WORKER" not in os.environ and not os.environ.get("DMS_KEEP_TEST_HOME"):
-        shutil.rmtree(os.environ[ROOT_VARIABLE], ignore_errors=True)
+    """Remove this process' home, or all homes if it is the first process."""
+    if not os.environ.get("DMS_KEEP_TEST_HOME"):
+        shutil.rmtree(HOME.parent if OWNS_ROOT else HOME, ignore_errors=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 import httpx
 
@@ -18,14 +19,22 @@ def node_settings(site: Site, *, location: dict[str, str], allowances: Sequence[
     """Set the node's location and allowances; AssertionError when the admin does not take them."""
     with client_of(site, site.token) as api:
         node = api.get("/nodes/").json()["items"][0]["id"]
-    with httpx.Client(base_url=site.url, follow_redirects=True, timeout=60, trust_env=False) as browser:
-        _submit(browser, str(site.json("user", "login-link")["login_url"]), {})
+    with log_in_as_admin(site) as browser:
         form = {"location": json.dumps(location), "allowances": json.dumps(list(allowances))}
-        answer = _submit(browser, f"/admin/node/node/{node}/change/", form)
+        answer = submit_form(browser, f"/admin/node/node/{node}/change/", form)
         assert answer.url.path == "/admin/node/node/", answer.text[-2000:]
 
 
-def _submit(browser: httpx.Client, url: str, form: dict[str, str]) -> httpx.Response:
+@contextmanager
+def log_in_as_admin(site: Site) -> Iterator[httpx.Client]:
+    """Give a client with the cookies of the site's administrator."""
+    with httpx.Client(base_url=site.url, follow_redirects=True, timeout=60, trust_env=False) as browser:
+        submit_form(browser, str(site.json("user", "login-link")["login_url"]), {})
+        yield browser
+
+
+def submit_form(browser: httpx.Client, url: str, form: dict[str, str]) -> httpx.Response:
+    """Load a page, and post to it with its CSRF token."""
     page = browser.get(url).raise_for_status()
     found = HIDDEN.search(page.text)
     assert found, page.text[-2000:]

@@ -6,6 +6,7 @@ import functools
 import os
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -71,7 +72,7 @@ def _conda_forge(name: str) -> Callable[[], str]:
         from tests.launcher.packages import CONDA_FORGE
 
         if not (found := CONDA_FORGE / "bin" / name).exists():
-            raise Missing(f"{found} does not exist (./dms test installs it with micromamba)")
+            raise Missing(f"{found} does not exist (the scripts in .ci install it with micromamba)")
         return str(found)
 
     return check
@@ -94,7 +95,7 @@ def _docker() -> str:
         finally:
             client.close()
     except (DockerException, OSError) as error:
-        raise Missing(f"no Docker Engine answers ({error})") from None
+        raise Missing(f"no Docker Engine answers; ./dms test --engine docker starts one ({error})") from None
 
 
 def _newer_engine(name: str) -> Callable[[], str]:
@@ -112,6 +113,16 @@ def _newer_engine(name: str) -> Callable[[], str]:
         return name
 
     return check
+
+
+def _redis() -> str:
+    from dmsweb.launch.broker import broker_program
+    from dmsweb.launch.report import StartFault
+
+    try:
+        return broker_program()
+    except StartFault as fault:
+        raise Missing(str(fault)) from None
 
 
 def _postgres() -> str:
@@ -151,6 +162,17 @@ def _cgroup() -> str:
     if not check.ok:
         raise Missing(check.detail)
     return check.detail
+
+
+def _sandbox() -> str:
+    """Unlike `cgroup`, this accepts a sandbox whose limits the kernel does not enforce."""
+    from workers.executors.process.executor import ProcessExecutor
+
+    with tempfile.TemporaryDirectory(prefix="dms-sandbox-") as folder:
+        availability = ProcessExecutor(f"tests {os.getpid()}", Path(folder)).availability()
+    if not availability.available:
+        raise Missing(availability.detail)
+    return availability.detail
 
 
 def _assets() -> str:
@@ -219,7 +241,8 @@ CHECKS: dict[str, Callable[[], str]] = {
     "podman": _newer_engine("podman"),
     "postgres": _postgres,
     "pg_dump": _program("pg_dump", package="postgresql-client"),
-    "redis": _program("redis-server", "valkey-server", package="redis-server"),
+    "redis": _redis,
+    "system_redis": _program("redis-server", "valkey-server", package="redis-server"),
     # The first takes two thirds of the processor time of the others.
     "chromium": _program(
         "chromium-headless-shell",
@@ -267,6 +290,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "sshfs": _program("sshfs", package="sshfs"),
     "root": _root,
     "cgroup": _cgroup,
+    "sandbox": _sandbox,
     "patroni": _program("patroni", package="patroni"),
     "testbed": _testbed,
     "assets": _assets,

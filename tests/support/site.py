@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
@@ -23,6 +24,8 @@ from tests.support.migrated import tables_give
 
 ROOT = Path(__file__).resolve().parents[2]
 UP_TIMEOUT_S = 300
+# Set after Ctrl-C, before pytest tears its fixtures down.
+INTERRUPTED = threading.Event()
 
 
 @dataclass
@@ -115,15 +118,25 @@ def running_site(
         if start:
             site.first_output = site.up().stdout
         yield site
+    except KeyboardInterrupt:
+        INTERRUPTED.set()
+        raise
     finally:
         site.cli("down", check=False)
-        _remove_kept(site)
+        _remove_containers(site)
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _remove_kept(site: Site) -> None:
-    """Remove the ended containers that a site leaves on the machine's engine."""
+def _remove_containers(site: Site) -> None:
+    """Remove the ended containers that a site leaves on the machine's engine.
+
+    A restored copy of the site may use the running ones, so those go only when the run was interrupted.
+    """
     with suppress(DockerException, OSError), closing(docker.from_env()) as client:
         did = json.loads((site.home / "run" / "last.json").read_text())["did"]
-        for one in client.api.containers(filters={"label": f"dms.node={did}", "status": "exited"}, all=True):
-            client.api.remove_container(one["Id"], v=True)
+        filters = {"label": f"dms.node={did}"}
+        for container in client.api.containers(filters=filters, all=True):
+            if container["State"] == "exited" or INTERRUPTED.is_set():
+                client.api.remove_container(container["Id"], v=True, force=True)
+        if INTERRUPTED.is_set():
+            client.api.prune_networks(filters=filters)

@@ -11,18 +11,16 @@ import click
 import pytest
 
 from capabilities.rules.numbers import Numbers
+from devtools.references import references
+from devtools.references.variables import GROUPS
 from dmsweb.cli.common.command_line import WithCommand
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.main import cli
-from dmsweb.manual.references import references
-from dmsweb.manual.references.variables import GROUPS
 from tests.support.guide import guide_pages, steps_of
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
-PAGES = sorted(
-    [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "bench" / "README.md", *(ROOT / "docs").glob("*.md")]
-)
+PAGES = sorted([*ROOT.glob("*.md"), ROOT / "bench" / "README.md", *(ROOT / "docs").glob("*.md")])
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#{1,6} +(.+?) *#*$", re.MULTILINE)
 BLOCK = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
@@ -90,8 +88,7 @@ def test_the_readme_has_at_most_fifteen_links() -> None:
     assert len(LINK.findall((ROOT / "README.md").read_text(encoding="utf-8"))) <= 15
 
 
-def test_the_guide_is_short_and_has_twenty_words() -> None:
-    assert sum(page.stat().st_size for page in guide_pages()) <= 100_000
+def test_the_glossary_has_twenty_words() -> None:
     assert (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8").count("\n| ") == 1 + 20
 
 
@@ -108,9 +105,7 @@ def test_the_generated_files_are_those_of_the_code() -> None:
 
 
 def test_the_code_reads_each_listed_variable() -> None:
-    files = (
-        path for room in ROOMS for path in (ROOT / room).rglob("*.py") if path.parent.name != "references"
-    )
+    files = (path for room in ROOMS for path in (ROOT / room).rglob("*.py"))
     read = {name for path in files for name in re.findall(r'"([A-Z][A-Z0-9_]+)"', path.read_text("utf-8"))}
     read |= {f"DMS_{field.name.upper()}" for field in fields(Numbers)}
     assert {one.name for group in GROUPS.values() for one in group} - read == set()

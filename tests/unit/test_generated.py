@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from django.core.management import call_command
 
-from dmsweb.api.answers.stub import STUB, answers_stub
+from devtools.answer_types import STUB, answers_stub
 from tests.support.require import ROOT
 
 pytestmark = pytest.mark.sqlite
@@ -32,6 +32,7 @@ def test_no_migration_is_missing(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "No changes detected\n"
 
 
+@pytest.mark.slow
 def test_the_api_document_is_that_of_the_code(tmp_path: Path) -> None:
     call_command("spectacular", format="openapi-json", file=str(tmp_path / "openapi.json"))
     found, wanted = (
@@ -46,6 +47,7 @@ def test_the_types_of_the_command_line_are_those_of_the_api_document() -> None:
     assert is_current, "write them again with: manage.py answers"
 
 
+@pytest.mark.slow
 def test_a_public_site_passes_the_checks_for_deployment(tmp_path: Path) -> None:
     public = {"DMS_HOME": str(tmp_path), "DMS_PUBLIC_URL": "https://example.org"}
     environment = os.environ | public | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}

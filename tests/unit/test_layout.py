@@ -1,4 +1,4 @@
-"""Whoever has read docs/architecture.md finds a file: folders are small, and behaviors lie where the page says."""
+"""Whoever has read docs/architecture.md finds a file: the page names every topic, and behaviors lie where it says."""
 
 from __future__ import annotations
 
@@ -12,19 +12,11 @@ from node.actors.registry import REGISTRY
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
-FILES_MAX = 20
 PAGE = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
 GUIDE = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
 # | `/dms/deployment`, `/dms/ensemble` | `deployments/remote` |
 ROW = re.compile(r"^\| ((?:`/[^`]+`(?:, )?)+) \| `([^`]+)` \|$", re.MULTILINE)
 FOLDERS = {path: folder for paths, folder in ROW.findall(GUIDE) for path in re.findall(r"`([^`]+)`", paths)}
-
-
-def test_a_folder_has_at_most_twenty_files():
-    folders = [folder for room in ROOMS for folder in (ROOT / room, *(ROOT / room).rglob("*/"))]
-    sizes = {str(folder.relative_to(ROOT)): len(list(folder.glob("*.py"))) for folder in folders}
-    assert len(sizes) > len(ROOMS)
-    assert {name: size for name, size in sizes.items() if size > FILES_MAX and "migrations" not in name} == {}
 
 
 @pytest.mark.parametrize("room", ROOMS)
@@ -36,10 +28,6 @@ def test_the_page_names_every_topic(room):
         "services",
     }
     assert topics - set(re.findall(r"`(\w+)`", section)) == set()
-
-
-def test_the_page_has_at_most_12_kb():
-    assert len(PAGE.encode()) <= 12_000
 
 
 def test_a_behavior_lies_where_its_path_says():

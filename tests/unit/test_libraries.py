@@ -15,6 +15,8 @@ from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import ROOMS
 from tests.support.wheel import locked_versions
 
+pytestmark = pytest.mark.slow
+
 PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
 # Django's manual has these.
 DOCUMENTED = {"_db", "_meta", "_open", "_save", "_state"}

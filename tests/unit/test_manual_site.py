@@ -15,7 +15,7 @@ from dmsweb.manual.contents import CONTENTS, DOCS, chapters, sources
 from dmsweb.manual.pages import page_of
 from tests.support.require import ROOT
 
-pytestmark = pytest.mark.xdist_group("manual-site")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("manual-site")]
 
 
 @pytest.fixture(scope="module")

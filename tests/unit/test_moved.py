@@ -13,6 +13,8 @@ import pytest
 from capabilities.moved import MOVED
 from tests.support.require import ROOT
 
+pytestmark = pytest.mark.slow
+
 with (ROOT / "tests" / "unit" / "documented_names.csv").open(encoding="utf-8") as file:
     DOCUMENTED = [tuple(row.values()) for row in csv.DictReader(file)]
 

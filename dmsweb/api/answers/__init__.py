@@ -1,1 +1,1 @@
-"""The members of answers: in the OpenAPI document, and as types for the command line."""
+"""The fields of answers in the OpenAPI document."""

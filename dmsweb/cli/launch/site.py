@@ -22,7 +22,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
 from dmsweb.launch.doctor import backups, examine, firewall, hosts
-from dmsweb.launch.doctor.check import Check
+from dmsweb.launch.doctor.check import Check, run_checks
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
 from node.pages.rules.formats import span
@@ -205,7 +205,12 @@ def _sandbox_of_site(session: Session) -> Check | None:
     found = (node or {"executors": {}})["executors"].get("process")
     if not found:
         return None
-    return judged(bool(found["available"]), f"the running site: {found['detail']}", found.get("hint", ""))
+    return judged(
+        bool(found["available"]),
+        f"the running site: {found['detail']}",
+        found.get("hint", ""),
+        polled=bool(found.get("unlimited")),
+    )
 
 
 def _firewall_of_site(session: Session) -> Check:
@@ -239,9 +244,15 @@ def _hosts_of_site(session: Session) -> list[Check]:
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
 def doctor(session: Session) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
-    site = _sandbox_of_site(session)
-    checks = [site if site and check.name == site.name else check for check in examine(session.home)]
-    checks += [_firewall_of_site(session), _backups_of_site(session), *_hosts_of_site(session)]
+    overrides = {check.name: check for check in run_checks({"sandbox": lambda: _sandbox_of_site(session)})}
+    checks = [overrides.get(check.name, check) for check in examine(session.home)]
+    checks += run_checks(
+        {
+            firewall.NAME: lambda: _firewall_of_site(session),
+            backups.NAME: lambda: _backups_of_site(session),
+            "hosts": lambda: _hosts_of_site(session),
+        }
+    )
 
     def people(out: Output) -> None:
         for check in checks:
@@ -258,48 +269,15 @@ def doctor(session: Session) -> None:
 
 @verb(
     "test",
-    help="Install what the tests need, and run those for every change. Further arguments go to pytest.",
+    help="Run the quick test suite of a checkout. Arguments go to pytest; CONTRIBUTING.md has more options.",
     context_settings={"ignore_unknown_options": True},
 )
-@click.option(
-    "--database",
-    type=click.Choice(["sqlite", "postgresql", "all"]),
-    default="sqlite",
-    show_default=True,
-    help="Database of the tests; all: PostgreSQL, then SQLite.",
-)
-@click.option("--long", is_flag=True, help="Let property tests try all their examples.")
-@click.option(
-    "--part",
-    "names",
-    multiple=True,
-    help="Run this part of tests/parts.toml instead, with its own database and engine; all: each of them.",
-)
-@click.option(
-    "--engine",
-    type=click.Choice(["docker-28", "podman"]),
-    help="Container engine to fetch and start for the tests, as root. Default: that of the machine.",
-)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def test(
-    session: Session,
-    database: str,
-    long: bool,
-    names: tuple[str, ...],
-    engine: str | None,
-    arguments: tuple[str, ...],
-) -> None:
-    """Run pytest and exit with its exit code."""
-    from tests.launcher.parts import parts
-    from tests.launcher.release import run_parts
-    from tests.launcher.run import databases, run_tests, set_up
-
+def test(session: Session, arguments: tuple[str, ...]) -> None:
+    """Become the checkout's test launcher, so that it gets Ctrl-C and gives the exit code."""
     _checkout_only()
-    chosen = parts().named(names)
-    set_up()
-    if chosen:
-        session.exit(run_parts(chosen, arguments))
-    session.exit(run_tests(arguments, databases(database), long=long, engine=engine))
+    os.chdir(ROOT)
+    os.execv(sys.executable, [sys.executable, "-m", "tests.launcher", *arguments])  # noqa: S606
 
 
 @verb("bench", help="Run all benchmarks, or those named, and compare the results with reference figures.")

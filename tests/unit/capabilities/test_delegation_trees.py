@@ -9,9 +9,13 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
+import pytest
+
 from capabilities.token.rules.chains import ChainCache, covered, verify
 from capabilities.token.rules.tokens import Token, TokenFault
 from tests.unit.capabilities.people import DIDS, NOW, SECOND, token
+
+pytestmark = pytest.mark.slow
 
 SEED, TREES, TOKENS = 20_261_126, 100, 200
 PEOPLE = ("org", "unit", "bob", "eve")

@@ -21,6 +21,8 @@ from capabilities.token.rules.tokens import issue, revoke, verify
 from tests.support import ledger_cli
 from tests.support.services import wait_for
 
+pytestmark = pytest.mark.slow
+
 MESSAGE = b"dms:token:{}"
 
 

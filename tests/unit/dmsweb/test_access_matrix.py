@@ -40,6 +40,8 @@ from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets.client import Socket
 
+pytestmark = pytest.mark.slow
+
 RANKS = ("viewer", "deployer", "operator", "admin")
 # `stranger` is the deployer of another team.
 WHO = ("anonymous", "revoked", "stranger", *RANKS)
@@ -279,12 +281,14 @@ def behavior_outcome(scene: Scene, path: str, letters: str) -> str:
     return found
 
 
+@pytest.mark.quick
 def test_the_table_has_every_behavior() -> None:
     declared = {entry.path for entry in REGISTRY if not entry.path.startswith("/test/")}
     assert declared - set(BEHAVIORS) == set(), "say in BEHAVIORS who may"
     assert set(BEHAVIORS) - declared == set(), "gone"
 
 
+@pytest.mark.quick
 def test_the_table_has_every_route() -> None:
     assert routes().keys() - ROUTES.keys() == set(), "say in ROUTES who may"
     assert ROUTES.keys() - routes().keys() == set(), "gone"

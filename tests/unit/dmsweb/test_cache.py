@@ -16,6 +16,8 @@ from tests.support.require import ROOT
 from tests.support.services import redis_server, wait_for
 from tests.unit.dmsweb.conftest import PASSWORD
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cache_at(settings, monkeypatch):

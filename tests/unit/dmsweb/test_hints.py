@@ -16,6 +16,8 @@ from dmsweb.cli.help.table import NOUNS, VERBS
 from dmsweb.cli.main import cli
 from tests.support.require import ROOT
 
+pytestmark = pytest.mark.slow
+
 ROOMS = ("capabilities", "node", "deployments", "workers", "dmsweb")
 HOLE = "{}"  # what a text has filled in
 COMMAND = re.compile(r"\./dms ((?:(?!\./dms )[^;`<\n#|])*)")

@@ -21,6 +21,8 @@ from deployments.selectors import (
     visible_to,
 )
 
+pytestmark = pytest.mark.slow
+
 FEW, MANY = 10, 200
 
 

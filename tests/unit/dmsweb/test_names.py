@@ -16,6 +16,8 @@ from node.actors import invocation
 from node.models import Volume
 from tests.support.rows import instance_row
 
+pytestmark = pytest.mark.slow
+
 SUM = "sha256:" + "0" * 64
 
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 # Without the apps, which take seconds to load.
 ASK = """
 from django.conf import settings

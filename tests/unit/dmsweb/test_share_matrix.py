@@ -36,7 +36,7 @@ from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
 from tests.unit.dmsweb.test_access_matrix import Scene, path_of, routes, undone
 from tests.unit.node.doorway import Sender
 
-pytestmark = [pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
+pytestmark = [pytest.mark.slow, pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 # The name of the deployment, and of its volume, its image, its address and a secret.
 NAME = "marker"
 TEAM = "lab/team"
@@ -286,6 +286,7 @@ def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: Things, 
         assert things.reaches("bob", probe) and not things.reaches("charlie", probe)
 
 
+@pytest.mark.quick
 def test_lines_and_levels_name_only_what_exists() -> None:
     assert SHARED.keys() - BEHAVIORS.keys() - ROUTES.keys() == set()
     assert {entry.path for entry in REGISTRY if entry.share} - SHARED.keys() == set()

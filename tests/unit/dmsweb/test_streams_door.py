@@ -26,7 +26,7 @@ from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from tests.unit.dmsweb.sockets.test_exec import heard, numbers, running, source
 
 __all__ = ["numbers", "source"]
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 
 
 class Log:

@@ -21,7 +21,7 @@ from node.models import Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 JARGON = re.compile(
     r"(?i:\b(?:ensemble|allocation|orchestrat|committing|provisioning)\w*)|\bhere\.\w|did:key|\bDID\b|\./dms "
 )

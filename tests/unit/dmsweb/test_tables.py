@@ -14,6 +14,8 @@ from dmsweb.database import schema
 from dmsweb.home import Home
 from tests.support.services import postgres_cluster, postgres_database
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 DESCRIBE = """
 import json, re, sys

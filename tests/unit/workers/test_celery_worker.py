@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 LOAD = "from dmsweb.celery import app; app.loader.import_default_modules();"
 
 

@@ -26,7 +26,7 @@ from node.outside import OUTSIDE
 from tests.support.examples import examples
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def statuses(deployment: Deployment) -> list[str]:

@@ -23,7 +23,7 @@ from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
 from workers.runner.job import attempt_of
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

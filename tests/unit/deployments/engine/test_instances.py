@@ -26,7 +26,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.engine.test_lost_machines import long_gone, running, three, vanish
 
 __all__ = ["three"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Three = tuple[Node, Node, Node]
 
 

@@ -21,7 +21,7 @@ from node.models import Node, Reservation
 from node.workers.services import leave
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 GONE = timedelta(seconds=NUMBERS.part_lost_s + 1)
 

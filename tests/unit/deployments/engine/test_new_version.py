@@ -25,7 +25,7 @@ from node.outside import OUTSIDE
 from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 PORT = {"ports": [{"public": 18080, "private": 80, "allocation": "web"}]}
 DATA = {"type": "local", "src": "data", "mount_destination": "/data"}
 

@@ -34,7 +34,7 @@ from tests.unit.deployments.played_site import (
 )
 from tests.unit.node.doorway import House
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIMIT_S = 60.0
 
 

@@ -35,7 +35,7 @@ from tests.unit.deployments.engine.test_lost_machines import three, vanish
 from tests.unit.deployments.updating import changed, played, service, tree, worked
 
 __all__ = ["three"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "rows", "mount_destination": "/rows"}]
 
 

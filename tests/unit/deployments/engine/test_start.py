@@ -18,7 +18,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
 
 __all__ = ["site"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def start(site: Site, pk: str, *names: str, who: Identity | None = None) -> dict[str, Any]:

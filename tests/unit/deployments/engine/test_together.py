@@ -20,7 +20,7 @@ from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ALICE = {"actor": "", "name": "alice"}
 
 

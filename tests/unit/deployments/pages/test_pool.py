@@ -17,7 +17,7 @@ from node.machine.rules.resources import Gpu, Resources
 from node.machine.services.capacity import Spare
 from tests.unit.deployments.played_site import CHANGING
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LIVE = {"X-Live": "1"}
 
 

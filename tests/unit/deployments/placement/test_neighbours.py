@@ -21,7 +21,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree, worked
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
 FIRST = {"order": "start-first"}
 

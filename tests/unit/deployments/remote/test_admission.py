@@ -33,7 +33,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator, commit
 from workers.runner.request import order_for
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def refused(code: str) -> Any:

@@ -51,7 +51,7 @@ from tests.unit.deployments.updating import changed
 from tests.unit.node.doorway import House
 from workers.remote.results import OfSite
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ANN = {"actor": "did:key:zAnn", "name": "ann"}
 
 

@@ -48,7 +48,7 @@ from tests.unit.deployments.played_orchestrator import ID, allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
 from workers.runner.request import order_for
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 WANTED = Wanted(wanted=True)
 
 

@@ -40,7 +40,7 @@ from tests.unit.deployments.played_site import (
 from tests.unit.node.doorway import House
 from workers.tasks import sites
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def test_it_is_placed_committed_allocated_and_followed(here: House, there: Provider) -> None:

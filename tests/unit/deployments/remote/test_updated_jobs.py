@@ -22,7 +22,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator
 from tests.unit.deployments.updating import played, service, tree
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def running(node: Node, other: Identity, **services: dict[str, Any]) -> Orchestrator:

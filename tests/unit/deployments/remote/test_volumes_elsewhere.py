@@ -38,6 +38,8 @@ from tests.unit.deployments.played_site import (
 )
 from tests.unit.node.doorway import House, Sender
 
+pytestmark = pytest.mark.slow
+
 across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 

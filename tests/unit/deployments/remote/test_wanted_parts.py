@@ -32,7 +32,7 @@ from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator, allocate, commit
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def rows() -> list[Any]:

@@ -20,6 +20,8 @@ from dmsweb.accounts.password import hasher
 from dmsweb.accounts.password.hasher import Hasher, Helper, in_turn, slots
 from tests.unit.dmsweb.conftest import PASSWORD
 
+pytestmark = pytest.mark.slow
+
 # The least that OWASP asks for Argon2id, in KiB, for each number of passes.
 LEAST = {1: 47_104, 2: 19_456, 3: 12_288, 4: 9_216, 5: 7_168}
 

@@ -28,6 +28,8 @@ from dmsweb.accounts.services import login_link_create
 from node.actors import invocation
 from tests.unit.dmsweb.conftest import PASSWORD
 
+pytestmark = pytest.mark.slow
+
 BOB = {"username": "bob", "password": PASSWORD}
 
 

@@ -23,6 +23,8 @@ from dmsweb.accounts.roles import role_assign, role_of, role_set
 from tests.support.identity_provider import KEY_ID, identity_provider
 from tests.unit.dmsweb.conftest import PASSWORD
 
+pytestmark = pytest.mark.slow
+
 LOGOUT = "/account/oidc/oidc/logout/"
 START, BACK = "/account/oidc/oidc/login/", "/account/oidc/oidc/login/callback/"
 

@@ -22,6 +22,8 @@ from dmsweb.celery import app
 from node.actors import invocation
 from workers.runtime.schedule import BEAT_SCHEDULE
 
+pytestmark = pytest.mark.slow
+
 OLD = ("/public", "/dms/node/deployment", "/dms/node/allocation")
 NEW = "/dms/node/deployment/new"
 STATUS = "/dms/node/deployment/status"

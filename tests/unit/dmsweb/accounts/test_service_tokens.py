@@ -25,7 +25,7 @@ from tests.unit.deployments.updating import service as described
 from tests.unit.dmsweb.behind_open import Service, site_before_a_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 WEB = {"EnsembleID": "bob/shop", "AllocationName": "web", "Port": 80}
 
 

@@ -19,6 +19,8 @@ from dmsweb.accounts.services import user_create
 from dmsweb.sockets.live import allowed_groups
 from node.actors import invocation
 
+pytestmark = pytest.mark.slow
+
 SHUTDOWN = "/dms/node/deployment/shutdown"
 STATUS = "/dms/node/deployment/status"
 

@@ -29,7 +29,7 @@ from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check, given,
 from tests.unit.node.doorway import House, Sender, house
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
 THIRD = did_of(ORG.public)
 
 

@@ -13,7 +13,7 @@ from dmsweb.accounts.token.services import token_create
 from node.actors.rules.envelope import Envelope
 from tests.unit.node.doorway import NS, Sender, content, house
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from dmsweb.api.limits import BodyLimit
 from node.actors.registry import REGISTRY
 from tests.unit.node.doorway import house
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 PROBLEM = "application/problem+json"
 COMMITTED = Path(__file__).parents[4] / "docs" / "openapi.json"
 

@@ -17,7 +17,7 @@ from tests.support.random_words import without_random_words
 from tests.unit.dmsweb.conftest import People
 from tests.unit.dmsweb.generated import content_of, rows_of_every_kind, sealed
 
-pytestmark = pytest.mark.django_db(databases="__all__")
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 BROWSER = {"accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
 JAVA = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"
 

@@ -23,7 +23,7 @@ from node.models import NodeEvent, PortReservation, Reservation, UsageSample
 from tests.support.rows import deployment_row, instance_row
 from tests.unit.node.doorway import house
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 LISTS = (
     "deployments",
     "allocations",

@@ -19,7 +19,7 @@ from node.volume.services import volume_mounted
 from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 
-pytestmark = pytest.mark.django_db(databases="__all__")
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 TASK = world.ensemble({"hello": world.allocation()})
 
 

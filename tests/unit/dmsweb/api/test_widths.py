@@ -18,6 +18,8 @@ from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from workers.transport.https import Https
 
+pytestmark = pytest.mark.slow
+
 
 async def elsewhere(scope, receive, send):
     await send({"type": "http.response.start", "status": 404, "headers": []})

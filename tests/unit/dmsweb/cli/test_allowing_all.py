@@ -22,7 +22,7 @@ from node.models import Allowance, Node
 from tests.unit.deployments import world
 from tests.unit.dmsweb.cli.test_allowances import GIVE, ask, unmeasured  # noqa: F401
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FILE = """
 services:
   proxy:

@@ -18,6 +18,8 @@ from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.dmsweb.pages.test_pages_lending import guest
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["guest"]
 COMPOSE = "name: shop\nservices:\n  web:\n    image: web:${TAG}\n"
 

@@ -25,6 +25,8 @@ from dmsweb.cli.run.schedule_lines import SCHEDULES
 from tests.unit.deployments.storage.secret.test_secrets import using
 from tests.unit.dmsweb.elsewhere import Spread
 
+pytestmark = pytest.mark.slow
+
 # Each way to write an option of `run`, with the parameter that it sets and its value.
 OPTIONS = [
     (["--rm"], "remove", True),

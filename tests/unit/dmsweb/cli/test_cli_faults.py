@@ -13,6 +13,8 @@ from dmsweb.cli.common.output import Output, reason_line
 from dmsweb.cli.help.table import VERBS
 from dmsweb.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[4]
 HELLO = str(ROOT / "examples" / "hello.yaml")
 SITE = ("--url", "http://127.0.0.1:9", "--token", "t")

@@ -20,6 +20,8 @@ from dmsweb.cli.main import run
 from dmsweb.cli.rights.actor import _members, request_of
 from node.machine.behaviors import OnboardRequest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[4]
 HELLO = str(ROOT / "examples" / "hello.yaml")
 

@@ -17,7 +17,7 @@ from tests.support import ledger_cli
 from tests.unit.dmsweb.conftest import Dms
 from tests.unit.node.doorway import house
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FRIEND = did_of(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 

@@ -25,7 +25,7 @@ from node.actors.rules.envelope import Envelope
 from tests.support import ledger_cli
 from tests.unit.node.doorway import DAY_NS, NS, House, content, house
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 class Local(Session):

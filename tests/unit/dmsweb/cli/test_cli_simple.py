@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dmsweb.api.answers.stub import STUB
+from devtools.answer_types import STUB
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import address_lines
 from dmsweb.cli.main import run

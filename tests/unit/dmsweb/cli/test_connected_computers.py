@@ -32,7 +32,7 @@ from tests.support.require import require
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, service, tree
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ROUTER_KEY = key_pair()[1]
 
 

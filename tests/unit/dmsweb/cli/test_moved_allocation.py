@@ -35,6 +35,8 @@ from tests.unit.dmsweb.moved import Moved, move
 from workers.streams import questions
 from workers.streams.log import source
 
+pytestmark = pytest.mark.slow
+
 # A request that names the allocation, for each behavior that answers with its id.
 ASKED: dict[str, dict[str, Any]] = {
     "/dms/node/container/list": {},

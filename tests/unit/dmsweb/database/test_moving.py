@@ -27,7 +27,7 @@ from tests.support.require import ROOT
 from tests.support.services import postgres_cluster
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.sqlite
+pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
 
 ROWS = 3
 MANY = 2**40  # the number of a row that was deleted, which no later row may get

@@ -14,6 +14,8 @@ import pytest
 from dmsweb.launch.processes.forking import Forkable
 from tests.support.require import ROOT
 
+pytestmark = pytest.mark.slow
+
 LOADED = """
 import os, socket
 from dmsweb.launch.processes.forking import serve

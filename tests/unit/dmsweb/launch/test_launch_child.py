@@ -12,6 +12,8 @@ from capabilities.rules.numbers import NUMBERS
 from dmsweb.launch.processes.child import Child, Recipe
 from tests.support.services import wait_for
 
+pytestmark = pytest.mark.slow
+
 
 def child(tmp_path: Path, code: str, *, keys: bool = False) -> Child:
     return Child(

@@ -17,6 +17,8 @@ import pytest
 from dmsweb.launch.control import Start
 from dmsweb.launch.processes.readiness import WINDOW_S, Working
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def busy() -> Iterator[int]:

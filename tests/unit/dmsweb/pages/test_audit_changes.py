@@ -27,6 +27,8 @@ from node.actors.invocation import invoke
 from node.actors.registry import REGISTRY
 from node.models import Node
 
+pytestmark = pytest.mark.slow
+
 # What is written by workers, in masses, or says itself what happened.
 NOT_RECORDED = {
     "capabilities": {"auditentry", "auditseal", "identity"},

@@ -16,6 +16,8 @@ from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import as_text, with_links
 from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
 
+pytestmark = pytest.mark.slow
+
 
 def anything(path: str, deployment: str) -> bool:
     return True

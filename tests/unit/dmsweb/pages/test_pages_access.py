@@ -11,6 +11,8 @@ from dmsweb.accounts.roles import role_assign, role_set
 from dmsweb.accounts.services import login_link_create
 from dmsweb.accounts.token.services import token_create
 
+pytestmark = pytest.mark.slow
+
 PAGES = [
     "/",
     "/bar/",

@@ -24,6 +24,8 @@ from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 
+pytestmark = pytest.mark.slow
+
 OURS = ("accounts", "capabilities", "node", "deployments", "workers", "pages")
 MODELS = [model for label in OURS for model in apps.get_app_config(label).get_models()]
 EDITABLE = {"User", "Node"}

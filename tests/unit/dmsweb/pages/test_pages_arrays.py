@@ -26,6 +26,8 @@ from tests.unit.deployments.lifecycle.array.batch import Batch
 from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields
 from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def executors_and_no_probe(monkeypatch: pytest.MonkeyPatch, people: Any) -> None:

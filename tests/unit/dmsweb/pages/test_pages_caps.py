@@ -23,6 +23,8 @@ from dmsweb.accounts.roles import role_assign, role_set
 from dmsweb.pages.rules import LONGEST_S, WIDTH, place
 from node.actors.invocation import invoke
 
+pytestmark = pytest.mark.slow
+
 PATH = "/lab/queue"  # no role holds it
 DAY = timedelta(days=1)
 STRANGER = PrivateKey.generate()

@@ -14,6 +14,8 @@ from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def unmeasured(monkeypatch):

@@ -28,7 +28,7 @@ from node.models import Notice, Peer
 from tests.support.random_words import without_random_words
 from tests.unit.deployments.billing.cost.books import HOUR, Partner, charged
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ODD = '=cmd|"<b>x</b>'
 FORM = {
     "role": "requestor",

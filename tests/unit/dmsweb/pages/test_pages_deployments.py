@@ -19,6 +19,8 @@ from node.models import Node
 from tests.support.rows import instance_row
 from tests.unit.deployments.world import GIB, allocation, ensemble
 
+pytestmark = pytest.mark.slow
+
 SOURCE = json.dumps(ensemble({"hello": allocation()}, metadata={"name": "from-the-editor"}))
 REASONS = [
     {

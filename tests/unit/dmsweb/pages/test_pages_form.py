@@ -16,6 +16,8 @@ from deployments.spec.ensemble import parse
 from node.models import Node, Reservation
 from node.outside import OUTSIDE
 
+pytestmark = pytest.mark.slow
+
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
 VALUE = "nobody may read this"
 

@@ -13,6 +13,8 @@ from dmsweb.accounts.roles import role_assign, role_set
 from dmsweb.middleware import SecurityPolicyMiddleware
 from dmsweb.pages.search import SHOWN
 
+pytestmark = pytest.mark.slow
+
 
 def links(page: str, within: str) -> dict[str, str]:
     """Return the addresses of the links in the `nav` with this name, by their words."""

@@ -11,6 +11,8 @@ from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 DOCKERFILE = "FROM dms.local/base:1\n"
 
 

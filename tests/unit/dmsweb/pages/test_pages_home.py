@@ -12,6 +12,8 @@ from dmsweb.accounts.roles import role_assign
 from dmsweb.pages.views import SHOWN
 from tests.support.rows import instance_row
 
+pytestmark = pytest.mark.slow
+
 LISTS = ["/", "/deployments/"]
 
 

@@ -16,7 +16,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import Orchestrator
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

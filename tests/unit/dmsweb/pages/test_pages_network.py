@@ -12,6 +12,8 @@ from node.models import Peer
 from node.outside import OUTSIDE
 from tests.unit.node.host_seen import host_sees, seen_of, sites_make
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def somewhere(monkeypatch):

@@ -27,6 +27,8 @@ from node.workers.selectors import node_state
 from tests.unit.deployments.world import GIB
 from tests.unit.node.machines import make_node
 
+pytestmark = pytest.mark.slow
+
 
 class Machine:
     """A machine with 4 cores, 16 GiB and 100 GiB of disk on which nothing happens."""

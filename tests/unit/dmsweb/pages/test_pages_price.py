@@ -17,7 +17,7 @@ from node.outside import OUTSIDE
 from tests.support.random_words import without_random_words
 from tests.unit.deployments.world import allocation, ensemble, submit
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LAB = {"amount": "0", "currency": "EUR", "core": "0.02", "memory": "0.04"}
 # Two times half a core and a quarter of a GiB.
 TREE = ensemble({"one": allocation("service"), "two": allocation("service")})

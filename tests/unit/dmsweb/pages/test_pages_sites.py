@@ -28,6 +28,8 @@ from node.models import ShownToken
 from tests.unit.deployments.world import GIB
 from tests.unit.dmsweb.elsewhere import Spread, node_of, site_known
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def spread(people: Any) -> Spread:

@@ -18,7 +18,7 @@ from tests.support.rows import instance_row
 from tests.unit.dmsweb.moved import move
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
 
 

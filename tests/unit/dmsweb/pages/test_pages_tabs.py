@@ -19,6 +19,8 @@ from node.actors import invocation
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 BROWSER = {"Accept": "text/html,*/*;q=0.8"}
 
 

@@ -13,6 +13,8 @@ from dmsweb.sockets.live import allowed_groups
 from node.actors import invocation
 from node.pages import live
 
+pytestmark = pytest.mark.slow
+
 SHARE = "/dms/node/deployment/share"
 SHUTDOWN = "/dms/node/deployment/shutdown"
 

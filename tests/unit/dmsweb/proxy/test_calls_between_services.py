@@ -18,7 +18,7 @@ from tests.unit.deployments.updating import service as described
 from tests.unit.dmsweb.behind_open import OK, Service, site_before_a_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 FOR_ALL = b"HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nContent-Type: text/html\r\nContent-Length: 2\r\n\r\nok"
 CALL = """(url) => fetch(url, {method: "PUT", credentials: "include", headers: {"X-Mine": "1"}})
     .then(async (answer) => `${answer.status} ${await answer.text()}`, () => "refused")"""

@@ -21,6 +21,8 @@ from tests.unit.deployments.updating import service as described
 from tests.unit.dmsweb.behind_open import OK, Service, curl, site_before_a_service
 from tests.unit.dmsweb.proxy.test_visits_of_copies import Shop
 
+pytestmark = pytest.mark.slow
+
 HEAD = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = HEAD + b"Transfer-Encoding: chunked\r\n"
 CORRECT = {

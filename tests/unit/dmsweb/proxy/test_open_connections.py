@@ -47,7 +47,7 @@ from tests.unit.dmsweb.sockets.client import PATIENCE_S
 from tests.unit.dmsweb.test_share_matrix import TEAM, Things
 from tests.unit.test_layout import ROOMS
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 # Each connection: its kind, and the route or module that serves it.
 SERVED_BY = {
     "live page": "ws/live/",

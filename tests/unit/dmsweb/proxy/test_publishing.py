@@ -19,6 +19,8 @@ from dmsweb.accounts.roles import role_assign
 from node.actors.invocation import invoke
 from tests.unit.deployments.world import allocation, ensemble
 
+pytestmark = pytest.mark.slow
+
 SOURCE = json.dumps(ensemble({"web": allocation("service")}, metadata={"name": "notebook"}))
 WORDS = "everybody can open port 80 of here.web without a login"
 

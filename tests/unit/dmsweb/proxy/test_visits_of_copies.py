@@ -27,7 +27,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, service, tree, worked
 from workers.streams.connection import copies
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 STOP_FIRST = {"order": "stop-first"}
 
 

@@ -24,7 +24,7 @@ from tests.unit.dmsweb.sockets.client import Socket
 from workers.streams.connection import copies
 
 __all__ = ["shop"]
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 PAGE = {"accept": "text/html", "sec-fetch-dest": "document"}
 TAB = {"sec-fetch-dest": "empty", "sec-fetch-site": "same-origin"}
 

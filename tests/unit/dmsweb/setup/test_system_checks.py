@@ -13,7 +13,7 @@ from dmsweb.setup import checks
 from dmsweb.setup.prepare import prepare
 from dmsweb.setup.web import WebProcess
 from node.models import Node
-from tests.launcher.runner import Runner
+from tests.launcher.django_runner import Runner
 
 with_tables = pytest.mark.django_db(databases=["default", "nonces"], transaction=True)
 

@@ -17,7 +17,7 @@ from dmsweb.setup.upgraded import FIRST, LACKED, SHOWN_FOR, SIGNS, upgrade_note
 from tests.support.require import ROOT
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -31,6 +31,8 @@ from node.site.selectors import apps_domain, public_names
 from tests.support.services import free_port
 from tests.unit.dmsweb.accounts.test_oidc_login import identity_provider, log_in
 
+pytestmark = pytest.mark.slow
+
 PASSWORD = "a password for the mail"
 
 

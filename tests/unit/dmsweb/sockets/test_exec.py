@@ -37,7 +37,7 @@ from tests.support.services import wait_for
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from workers.streams import terminals
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
 HERE = (b"origin", b"http://localhost")
 
 

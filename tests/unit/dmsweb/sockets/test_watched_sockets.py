@@ -21,7 +21,7 @@ from node.pages.live import account_group
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 ORIGIN = (b"origin", b"http://localhost")
 
 

@@ -25,7 +25,7 @@ from node.actors.rules.limits import Limits
 from node.actors.rules.mailbox import Mailbox
 from tests.unit.node.doorway import DAY_NS, NS, Sender, content, house
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 WAIT_S = 20
 
 

@@ -25,7 +25,7 @@ from tests.unit.node.other_site import Other, reachable
 from tests.unit.node.peers.test_joining import accepting, here, invited, invoke
 
 __all__ = ["here"]
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 HELLO, WHO, CHECK, END = "/public/hello", "/test/who", "/dms/cap/check", "/dms/node/peers/end"
 HOUR_NS = 3600 * 10**9
 

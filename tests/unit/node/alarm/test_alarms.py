@@ -32,7 +32,7 @@ from tests.unit.node.other_site import reachable
 from workers.probes import certificates
 from workers.tasks import monitor, peers
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -14,6 +14,8 @@ from node.logger.rules.settings import LoggerConfig
 from tests.support.elastic import Elastic, elastic
 from tests.support.services import wait_for
 
+pytestmark = pytest.mark.slow
+
 ROOM = logging.getLogger("some.room")
 
 

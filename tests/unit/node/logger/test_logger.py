@@ -29,6 +29,8 @@ from tests.support.collector import Collector, collector
 from tests.support.services import wait_for
 from tests.unit.node.machines import make_node
 
+pytestmark = pytest.mark.slow
+
 
 def record(message: str, *args: Any, **extra: Any) -> logging.LogRecord:
     made = logging.LogRecord("some.room", logging.INFO, __file__, 1, message, args, None)

@@ -21,7 +21,7 @@ from node.selectors import amount_of
 from tests.support.examples import examples
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

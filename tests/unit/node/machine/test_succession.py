@@ -23,7 +23,7 @@ from node.selectors import amount_of
 from tests.support.examples import examples
 from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 ALL = Resources(200, 8 * GIB, 50 * GIB, (Gpu(),))
 SMALL = Resources(10, GIB, GIB)

@@ -5,9 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+import pytest
+
 from bench.sim.hours import Hours, Plan
 from bench.sim.sites import orchestrator
 from deployments.remote.rules import leases
+
+pytestmark = pytest.mark.slow
 
 SMALL = Plan(nodes=40, ensembles=12, hours=0.1, dying=0.1, away_s=120)
 

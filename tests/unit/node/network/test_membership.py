@@ -17,6 +17,8 @@ from node.network.updates import Knowledge
 from tests.support.examples import examples
 from tests.unit.node.network.net import Net
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("loss", [0.0, 0.2])
 def test_all_find_each_other_through_one_address(loss):

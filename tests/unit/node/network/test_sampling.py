@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 
 from deployments.placement.bids.rules.sampling import Tally, Wave, answered, begin, entitled, lot, widen
 
+pytestmark = pytest.mark.slow
+
 TEN_THOUSAND = [f"provider-{number}" for number in range(10_000)]
 
 

@@ -6,12 +6,16 @@ import random
 from collections import Counter
 from collections.abc import Callable
 
+import pytest
+
 from bench.sim.members import Members
 from node.network.claims import THERE, Claim, State
 from node.network.members import Member, Pace
 from node.network.membership import Membership
 from node.network.neighbours import Fits, View
 from node.network.roster import Roster
+
+pytestmark = pytest.mark.slow
 
 PACE = Pace(view=20)
 

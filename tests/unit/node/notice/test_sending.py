@@ -29,6 +29,8 @@ from tests.unit.node.notice.conftest import ask, tell, work
 from workers.notice.sending import send
 from workers.storage.files.web import ALLOWED_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 HOUR_S = 3600
 
 

@@ -29,7 +29,7 @@ from node.peers.services.peers import peer_learn
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import Other, reachable
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000
 
 

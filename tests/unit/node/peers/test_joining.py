@@ -32,7 +32,7 @@ from node.peers.services import peers
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import ADDRESS, Other, reachable
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NS = 1_000_000_000
 INVITE, JOIN, END = "/dms/node/peers/invite", "/dms/node/peers/join", "/dms/node/peers/end"
 DAY = 86_400 * NS

@@ -21,7 +21,7 @@ from node.peers.services.peers import peer_learn
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import ADDRESS, NS, Other, reachable
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 CONNECT, STATUS = "/dms/node/peers/connect", "/dms/node/status"
 BLOCK, UNBLOCK = "/dms/node/peers/block", "/dms/node/peers/unblock"
 OUTGOING = "/dms/node/peers/outgoing"

@@ -20,7 +20,7 @@ from node.peers.services.sending import Answer, Ask, ask_many, of_peer
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 class Street:

@@ -16,6 +16,8 @@ from deployments.spec.ensemble.workload.model import Workload
 from workers.images import logins
 from workers.images.logins import Login, operators, own
 
+pytestmark = pytest.mark.slow
+
 SECRET = "S3cr3t"
 AUTH = {"auth": base64.b64encode(f"user:{SECRET}".encode()).decode()}
 FOUND = json.dumps({"ServerURL": "x", "Username": "helped", "Secret": SECRET})

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
@@ -19,7 +21,7 @@ from workers.p2p.loop.outside import Said, Wanted
 from workers.p2p.loop.storage import scores_write
 
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def banning(path: Path, banned: Running) -> Path:

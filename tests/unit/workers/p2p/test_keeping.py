@@ -8,6 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from node.actors.rules.envelope import Envelope
 from node.network.claims import Claim, State
 from node.network.members import Member, Pace, liveness
@@ -18,7 +20,7 @@ from tests.unit.workers.p2p.running import gossiping, running
 from workers.p2p.loop.storage import members_read, members_write, scores_read, scores_write
 
 members = pytest.importorskip("workers.p2p.loop.members")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def told(host, of):

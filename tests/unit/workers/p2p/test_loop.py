@@ -14,6 +14,9 @@ from functools import partial
 from typing import Any
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 
 from capabilities.key.rules.keys import PrivateKey
@@ -41,7 +44,7 @@ main = pytest.importorskip("workers.p2p.loop.main")
 members = pytest.importorskip("workers.p2p.loop.members")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 QUIC, TCP = 1, 0
 
 

@@ -10,6 +10,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 
 from capabilities.key.rules.keys import PrivateKey
@@ -27,7 +30,7 @@ building = pytest.importorskip("workers.p2p.loop.host")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 main = pytest.importorskip("workers.p2p.loop.main")
 strangers = pytest.importorskip("tests.unit.workers.p2p.stranger")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 SEED = bytes(range(32))
 
 

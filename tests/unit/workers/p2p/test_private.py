@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import gossiping, running
 
-pytest.importorskip("libp2p")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 KEY, ANOTHER = "a1" * 32, "b2" * 32
 
 

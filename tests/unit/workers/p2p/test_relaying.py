@@ -9,8 +9,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import dns.resolver
 import pytest
+
+pytest.importorskip("libp2p")
+
+import dns.resolver
 import trio
 from google.protobuf.message import DecodeError
 
@@ -23,11 +26,10 @@ from tests.support.services import PATIENCE_S, free_port, wait_for
 from tests.unit.workers.p2p.running import Running, gossiping, running
 from workers.p2p.loop.outside import Wanted
 
-pytest.importorskip("libp2p")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 reader = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 NOWHERE = "/ip4/127.0.0.1/tcp/1"
 
 

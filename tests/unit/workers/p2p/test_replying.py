@@ -6,14 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+pytest.importorskip("libp2p")
+
 from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running, gossiping, running
 
-pytest.importorskip("libp2p")
 replying = pytest.importorskip("workers.p2p.loop.broadcasts.replies")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def unanswered(host: Running) -> int:

@@ -16,7 +16,7 @@ from tests.unit.workers.p2p.running import Running, noted, running
 
 dns_resolver = pytest.importorskip("multiaddr.resolvers.dns")
 main = pytest.importorskip("workers.p2p.loop.main")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 NAME = "/dnsaddr/sites.example"
 
 

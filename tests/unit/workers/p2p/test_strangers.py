@@ -8,8 +8,11 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-import multiaddr
 import pytest
+
+pytest.importorskip("libp2p")
+
+import multiaddr
 import trio
 import trio.testing
 
@@ -33,7 +36,7 @@ main = pytest.importorskip("workers.p2p.loop.main")
 members = pytest.importorskip("workers.p2p.loop.members")
 routing = pytest.importorskip("workers.p2p.loop.dht")
 strangers = pytest.importorskip("tests.unit.workers.p2p.stranger")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def answers(host, other):

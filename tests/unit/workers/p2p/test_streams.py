@@ -9,6 +9,9 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+
+pytest.importorskip("libp2p")
+
 import trio
 import trio.testing
 
@@ -21,7 +24,7 @@ yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 main = pytest.importorskip("workers.p2p.loop.main")
 streams = pytest.importorskip("workers.p2p.loop.connections.streams")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def test_a_message_of_three_windows_arrives() -> None:

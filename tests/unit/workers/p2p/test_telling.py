@@ -9,7 +9,7 @@ pytest.importorskip("libp2p")
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import running
 
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 
 def test_who_comes_and_what_is_refused_is_told():

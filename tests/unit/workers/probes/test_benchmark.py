@@ -16,6 +16,8 @@ from node.capability.rules.benchmark import NAMES
 from workers.probes import gpu_copies
 from workers.probes.benchmark import measure
 
+pytestmark = pytest.mark.slow
+
 
 class NvmlError(Exception):
     pass

@@ -43,7 +43,7 @@ from workers.streams.log import storage
 from workers.streams.log.source import AllocationLogs
 from workers.streams.terminals import AllocationTerminals
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 BEGIN_NS = 1_700_000_000 * SECOND_NS
 LINES = [(BEGIN_NS + index * SECOND_NS, 1 + index % 2, b"line %d\n" % index) for index in range(10)]
 

@@ -30,7 +30,7 @@ from workers.streams.log import retention, storage
 from workers.streams.log.storage import RESULTS, attempt_folder
 
 __all__ = ["here", "row", "there"]
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def archive_with(content: bytes) -> bytes:

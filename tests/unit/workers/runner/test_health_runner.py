@@ -18,7 +18,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.runner.health import runner as module
 from workers.runner.health.runner import Alarm, Runner
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 CHECK = {"type": "command", "exec": ["check"], "interval": "10s", "retries": 2}
 
 

@@ -24,6 +24,8 @@ from dmsweb.home import Home
 from workers.runtime import key_agent
 from workers.runtime.key_agent import KeyHolder
 
+pytestmark = pytest.mark.slow
+
 PASSPHRASE = "correct horse"
 KEYS = {"dms": KeyType.Ed25519, "org": KeyType.Secp256k1}
 

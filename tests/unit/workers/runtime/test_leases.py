@@ -21,7 +21,7 @@ from tests.unit.workers.tasks.test_jobs_told import ID, here, orchestrator  # no
 from workers.runtime import leases
 from workers.runtime.leases import Leases
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LEASE_S = NUMBERS.job_lease_s
 STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 

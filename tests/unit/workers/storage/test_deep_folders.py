@@ -12,6 +12,8 @@ from workers.storage.browse.program import delete
 from workers.storage.browse.tree import FOLDER, Fault, Tree, bottom_up
 from workers.storage.files.removal import remove_folder
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def deepest(tmp_path):

@@ -16,6 +16,8 @@ from workers.storage.files.downloads import downloaded
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 CONTENT = bytes(range(256)) * 8_000
 CHECKSUM = f"sha256:{hashlib.sha256(CONTENT).hexdigest()}"
 

@@ -9,6 +9,8 @@ import pytest
 from tests.support.hub import COMMITS, MODELS, TOKEN, hub
 from workers.storage.fetch.program import from_hub
 
+pytestmark = pytest.mark.slow
+
 OWN = {
     ".cache/huggingface/token": b"mine",
     ".cache/huggingface/hub/model": b"1",

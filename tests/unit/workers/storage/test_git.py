@@ -16,6 +16,8 @@ from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 LARGE = b"0123456789abcdef" * (BUNDLE_CHUNK_BYTES // 16) + b"end"
 
 

@@ -22,6 +22,8 @@ from workers.storage.files.seeds import seed_note, seeds_of
 from workers.storage.files.store import Store
 from workers.storage.volume.folders import seed_of
 
+pytestmark = pytest.mark.slow
+
 USER = (7, 8)
 # Text by path. A text that begins with -> is a link, and / is an empty folder.
 Files = dict[str, str]

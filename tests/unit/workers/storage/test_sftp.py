@@ -8,12 +8,15 @@ import struct
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.examples import examples
 from workers.storage.browse.sftp import Server
 from workers.storage.browse.tree import FOLDER, Tree
+
+pytestmark = pytest.mark.slow
 
 NAMES = [
     b"a",

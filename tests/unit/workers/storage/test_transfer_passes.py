@@ -28,6 +28,8 @@ from workers.storage.transfer.listing import BLOCK_BYTES, Entry
 from workers.storage.transfer.passes import Pass, Tally, compared
 from workers.storage.transfer.sync import LocalEnd, Sync
 
+pytestmark = pytest.mark.slow
+
 WAIT = "TICK_NS: Final = 2 * NS"
 
 

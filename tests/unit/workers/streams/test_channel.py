@@ -13,6 +13,8 @@ from tests.support.services import wait_for
 from workers.streams import channel
 from workers.streams.channel import AsyncChannel, Broken, Channel, Closed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def redis(redis_url: str, settings) -> Iterator[None]:

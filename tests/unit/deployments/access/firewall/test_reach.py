@@ -23,6 +23,8 @@ from tests.unit.deployments.access.firewall.guests import container, job, site
 from workers.executors.base import ExecutorError
 from workers.runner.request import order_for
 
+pytestmark = pytest.mark.slow
+
 
 def reach(deployment, node):
     found = egress_of(deployment, node)

@@ -24,7 +24,7 @@ from tests.unit.deployments.played_orchestrator import allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House, Sender, content, house
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ID = "ab" * 32
 CHECK = {"type": "command", "exec": ["true"], "interval": 10_000_000_000}
 

@@ -13,6 +13,8 @@ from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
 from tests.support.services import wait_for
 
+pytestmark = pytest.mark.slow
+
 HTTP, SILENT = b"HTTP/1.1 200 OK\r\n\r\n", b""
 ROW = Allocation(id="d_here.web", deployment_id="d", status="running", type="service", exposed="8080")
 

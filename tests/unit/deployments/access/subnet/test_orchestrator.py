@@ -32,7 +32,7 @@ from tests.unit.deployments.access.subnet.routers import Machines, spread, with_
 from tests.unit.deployments.engine.test_lost_machines import long_gone, vanish
 from tests.unit.deployments.updating import changed
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 Nodes = tuple[Node, Node, Node]
 
 

@@ -37,7 +37,7 @@ from tests.unit.deployments.played_site import (
 from tests.unit.deployments.updating import worked
 from tests.unit.node.doorway import House
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

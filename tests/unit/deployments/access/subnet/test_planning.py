@@ -17,6 +17,8 @@ from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, Plan, 
 from deployments.spec.ensemble.workload.networks import Network
 from tests.unit.deployments.access.subnet.routers import Machines, endpoint_of, key_of
 
+pytestmark = pytest.mark.slow
+
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 POOL = IPv4Network("10.216.0.0/13")
 

@@ -32,7 +32,7 @@ from tests.support.examples import examples
 from tests.unit.deployments.billing.cost.books import BY_TIME, DAY, HOUR, Partner
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def refused(act, *args):

@@ -12,7 +12,7 @@ from node.models import Node
 from tests.unit.deployments.billing.cost.books import Partner
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ONE_CORE = {"resource_configuration": {"cpu": {"cores": 1}}}
 
 

@@ -23,7 +23,7 @@ from node.models import Node, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY, HOUR, ends, so_far
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def asks(node, text):

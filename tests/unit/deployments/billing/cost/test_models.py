@@ -20,7 +20,7 @@ from node.models import Node
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY, HOUR, ends, so_far
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 RENT = {
     "payment_model": "fixed_rental",
     "fixed_rental_amount": "300",

@@ -42,7 +42,7 @@ from tests.unit.deployments.played_site import (
 )
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

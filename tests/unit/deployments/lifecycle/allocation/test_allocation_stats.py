@@ -21,7 +21,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 SECOND_NS = 1_000_000_000
 
 

@@ -26,7 +26,7 @@ from tests.unit.deployments import played_site, updating, world
 from tests.unit.node.doorway import House
 from workers.runner.request import order_for
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture(autouse=True)

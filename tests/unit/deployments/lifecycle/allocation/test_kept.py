@@ -26,7 +26,7 @@ from node.models import Image, KeptContainer, Node, Peer
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIB = 1 << 30
 SITE = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
 

@@ -26,6 +26,8 @@ from tests.support.reports import due
 from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 NAMES = ("a", "b", "c", "d")
 LIMIT = RestartSpec(max=2, within_ns=60 * 10**9, backoff_ns=10**9, backoff_max_ns=3 * 10**9)

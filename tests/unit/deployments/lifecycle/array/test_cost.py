@@ -17,6 +17,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments.lifecycle.array.batch import Batch
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.sqlite  # it counts the steps of SQLite's machine
 def test_the_database_works_no_more_for_a_task_after_hundreds_have_ended(

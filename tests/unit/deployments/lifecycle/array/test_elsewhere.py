@@ -18,7 +18,7 @@ from tests.unit.deployments.lifecycle.array.batch import Batch
 from tests.unit.deployments.played_site import Provider, again, bids_in, reports, silent_for, steps, take_work
 from tests.unit.node.doorway import House
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ONE = {"allocations": {"one": world.allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
 SMALL = {"ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
 

@@ -30,6 +30,8 @@ from tests.unit.deployments.lifecycle.array.batch import TASK, Batch, ask
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
 from tests.unit.workers.storage.test_file_store import filled
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def site(people: People, monkeypatch: pytest.MonkeyPatch) -> People:  # noqa: F811

@@ -18,6 +18,8 @@ from tests.unit.deployments.lifecycle.change.conftest import scene, service
 from tests.unit.deployments.lifecycle.schedule.conftest import _travelling, clock, nightly
 from workers.storage.files.store import Store
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["_travelling", "clock", "scene"]
 PREPARE = world.ensemble({"job": service(more={"results": ["/out"]}) | {"type": "task"}})
 RESULTS = {"Name": "prepare", "Results": "/in"}

@@ -16,6 +16,8 @@ from node.models import Node
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
+pytestmark = pytest.mark.slow
+
 
 def serving(scene: Scene) -> dict[str, str]:
     return dict(scene.row.allocations.values_list("name", "pk"))

@@ -15,6 +15,8 @@ from deployments.lifecycle.version import selectors, services
 from dmsweb.accounts.token.services import token_create
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
+pytestmark = pytest.mark.slow
+
 
 def image(scene: Scene) -> str:
     return str(scene.row.allocations.get(name="web").workload.document()["image"])

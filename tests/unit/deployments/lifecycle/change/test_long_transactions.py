@@ -20,6 +20,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import service
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.django_db(transaction=True, databases="__all__"),
     pytest.mark.sqlite,
 ]

@@ -17,6 +17,8 @@ from deployments.spec.ensemble.text.editing import data_of
 from deployments.spec.translate import translate
 from tests.support.require import ROOT
 
+pytestmark = pytest.mark.slow
+
 TEXT = """\
 version: V1
 resources:

@@ -17,6 +17,8 @@ from tests.support.random_words import without_random_words
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
+pytestmark = pytest.mark.slow
+
 
 class Pages:
     def __init__(self, scene: Scene, name: str = "alice") -> None:

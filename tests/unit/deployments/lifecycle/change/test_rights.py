@@ -18,6 +18,8 @@ from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 from workers.storage.files.store import Store
 
+pytestmark = pytest.mark.slow
+
 APP = "reg.example/alice/app"
 KNOWN = {"environment": ["A=${secret:SHOP}"]}
 

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
+
+pytestmark = pytest.mark.slow
 
 
 def release(number):

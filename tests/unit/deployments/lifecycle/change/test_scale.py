@@ -12,6 +12,8 @@ from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.translate import translate
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
+pytestmark = pytest.mark.slow
+
 ANCHORS = """\
 allocations:
   web: &small  # the shop

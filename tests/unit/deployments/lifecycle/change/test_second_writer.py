@@ -9,6 +9,8 @@ from deployments.spec.ensemble.parts import part_of
 from deployments.spec.translate import translate
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop
 
+pytestmark = pytest.mark.slow
+
 DATA = {"type": "local", "src": "shop_data", "mount_destination": "/data"}
 
 

@@ -25,6 +25,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from workers.executors.docker.rules.container import container_name
 
+pytestmark = pytest.mark.slow
+
 START = {"Image": "registry.example/team/web:1.2", "Cmd": ["serve"], "Env": {"A": "1"}}
 
 

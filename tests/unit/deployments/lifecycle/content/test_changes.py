@@ -23,6 +23,8 @@ from tests.support.releases import V0_2, source_of
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "ab")
 DB, WORKER, PYTHON = (f"registry.example.org/{name}" for name in ("db:17", "worker:1", "python:3"))
 

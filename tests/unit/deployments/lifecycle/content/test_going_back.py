@@ -22,6 +22,8 @@ from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
 from workers.storage.files import cleaning
 
+pytestmark = pytest.mark.slow
+
 FIRST = Ran("sha256:first", ("registry.example.org/db:17@sha256:1",))
 
 

@@ -17,6 +17,8 @@ from workers.storage.files.seeds import seed_note
 from workers.storage.files.store import Store
 from workers.storage.volume.folders import owner_folder, seed_of
 
+pytestmark = pytest.mark.slow
+
 
 class Beside:
     """A service whose successor has another file, and has been told to run beside it."""

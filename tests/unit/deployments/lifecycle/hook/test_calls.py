@@ -23,6 +23,8 @@ from tests.unit.deployments.lifecycle.hook.conftest import TOKEN, Hooked
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import played
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None:
     scene, before = hooked.scene, hooked.scene.row.allocations.get(name="db").pk

@@ -16,6 +16,8 @@ from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE, may_carry_login
 
+pytestmark = pytest.mark.slow
+
 LOGIN = "ada:s3cr3t"
 
 

@@ -23,6 +23,8 @@ from tests.support.git_server import git
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
 from tests.unit.deployments.lifecycle.hook.conftest import TOKEN, Hooked
 
+pytestmark = pytest.mark.slow
+
 
 def shared(hooked: Hooked) -> None:
     hooked.scene.ask("share", ID=hooked.scene.key, With="bob", Level="manage")

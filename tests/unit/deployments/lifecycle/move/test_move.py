@@ -33,6 +33,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree, worked
 
+pytestmark = pytest.mark.slow
+
 DATA = {"volume": [{"type": "local", "src": "data", "mount_destination": "/data"}]}
 
 

@@ -44,6 +44,8 @@ from tests.unit.node.other_site import reachable
 from workers.storage.files.web import ALLOWED_VARIABLE
 from workers.tasks import monitor, peers
 
+pytestmark = pytest.mark.slow
+
 DAY_S = 86_400
 
 

@@ -40,7 +40,7 @@ from tests.unit.deployments.played_site import CHANGING, Provider
 from tests.unit.node.doorway import House
 from workers.storage.volume.limits import disk_warn
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FAILED = "failed: job has failed. one failed: exit code 3."
 
 

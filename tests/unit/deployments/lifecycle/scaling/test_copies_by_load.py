@@ -32,7 +32,7 @@ from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import changed, played, service, tree
 
 __all__ = ["foreseen", "site", "unmeasured"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 BY_LOAD = {"max": 4, "requests": 2}
 
 

@@ -14,6 +14,8 @@ from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
 from tests.unit.deployments.lifecycle.schedule.conftest import Clock
 
+pytestmark = pytest.mark.slow
+
 OFFICE = {"hours": "mon-fri 08:00-18:00", "time_zone": "Europe/Berlin"}
 FRIDAY_EVENING = datetime(2027, 3, 26, 17, tzinfo=UTC)
 MONDAY_MORNING = datetime(2027, 3, 29, 6, tzinfo=UTC)  # summer time has begun

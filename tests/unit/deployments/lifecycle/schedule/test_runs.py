@@ -19,6 +19,8 @@ from deployments.models import Deployment, Schedule, ScheduleRun
 from node.notice.models import Notice
 from tests.unit.deployments.lifecycle.schedule.conftest import BEGIN, Clock, nightly
 
+pytestmark = pytest.mark.slow
+
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
 ONE = BEGIN.replace(hour=13, second=0)
 

@@ -16,6 +16,8 @@ from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
 from tests.unit.deployments.lifecycle.schedule.conftest import Clock, nightly
 
+pytestmark = pytest.mark.slow
+
 HOUR = timedelta(hours=1)
 
 

@@ -46,7 +46,7 @@ from tests.unit.deployments.updating import changed, played, service, tree, work
 from workers.tasks.orchestrate import demand
 
 __all__ = ["foreseen", "site"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
 
 

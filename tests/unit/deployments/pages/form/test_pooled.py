@@ -18,7 +18,7 @@ from dmsweb.accounts.services import user_create
 from node.models import Peer
 from tests.unit.deployments.played_site import CHANGING, Provider
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
 
 

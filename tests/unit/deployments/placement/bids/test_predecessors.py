@@ -37,7 +37,7 @@ from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.played_site import Provider
 from tests.unit.node.doorway import House
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 OLD, NEW = "ab" * 32, "cd" * 32
 ALICE, BOB = "a" * 16, "b" * 16
 

@@ -30,7 +30,7 @@ from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
 from workers.tasks import sites
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def able(here: House) -> None:

@@ -16,7 +16,7 @@ from deployments.spec.ensemble.parse import parse
 from node.models import Node, Onboarding
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 COUNT = NUMBERS.bid_all_nodes_max + 4
 
 

@@ -33,6 +33,8 @@ from tests.unit.deployments.world import parse_or_refuse
 from workers.remote import bids
 from workers.remote.bids import bids_ask
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def request_row() -> BidRequest:

@@ -22,7 +22,7 @@ from tests.unit.deployments.played_site import CHANGING, Provider, again, bids_i
 from tests.unit.node.doorway import House
 from workers.remote.bids import bids_of
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 from tests.unit.node.other_site import Other
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
 PLAN, STATUS = "/dms/node/deployment/plan", "/dms/node/deployment/status"
 

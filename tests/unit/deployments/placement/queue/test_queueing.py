@@ -16,6 +16,8 @@ from node.machine.rules.ledger import UNKNOWN, Headroom, view_of
 from node.machine.rules.resources import Resources, sum_of
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 TOTAL = Resources(8, 8, 8)
 CARD = Gpu(0, "NVIDIA", "A100", "GPU-a", "0000:01:00.0", 40)
 HOUR = 6  # the simulations count in ten minutes

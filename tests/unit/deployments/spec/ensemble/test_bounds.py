@@ -16,6 +16,8 @@ from deployments.spec.ensemble.text.source import read
 from deployments.spec.ensemble.text.tree import Mapping, Tree, plain
 from tests.support.examples import examples
 
+pytestmark = pytest.mark.slow
+
 GOOD = """
 allocations:
   a:

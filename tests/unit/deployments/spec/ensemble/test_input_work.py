@@ -22,6 +22,8 @@ from deployments.storage.secret.rules.registries import registries_in
 from tests.support.placeholders import resolve_text
 from workers.executors.docker.rules.dockerfile import Step, Unbuildable, line_of, stages_of
 
+pytestmark = pytest.mark.slow
+
 
 def calls(work: Callable[[], object]) -> int:
     with cProfile.Profile() as profile:

@@ -21,6 +21,8 @@ from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.spec.ensemble.text.tree import plain
 from deployments.spec.ensemble.workload.reading import SHAPES
 
+pytestmark = pytest.mark.slow
+
 HOME = Path(__file__).resolve().parents[5]
 EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))
 PAGE = (HOME / "docs" / "ensemble-members.md").read_text()

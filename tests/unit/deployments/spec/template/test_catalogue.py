@@ -26,7 +26,7 @@ from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 NEW, GALLERY = "/deployments/new/", "/deployments/new/apps/"
 FORM = {"mode": "form", "template": "apps/notes", "field-name": "notes", "field-EDITION": "first"}
 

@@ -16,6 +16,8 @@ from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.spec.translate.test_compose_table import SERVICE
 
+pytestmark = pytest.mark.slow
+
 S = "services.*"
 GPU = {
     "capabilities": ["gpu", "video"],

@@ -22,6 +22,8 @@ from dmsweb.cli.files.compose import converted
 from tests.support.examples import examples
 from tests.support.require import ROOT
 
+pytestmark = pytest.mark.slow
+
 SAMPLES = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared") / "ensembles" / "compose"
 OWN = sorted((ROOT / "examples" / "compose").glob("*.yaml"))
 

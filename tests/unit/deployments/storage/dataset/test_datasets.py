@@ -21,6 +21,8 @@ from workers.storage.dataset.copies import copies_clean, store_for
 from workers.storage.dataset.originals import owners_due, tend
 from workers.storage.dataset.store import DatasetStore
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["_travelling", "clock", "scene"]
 HOUR = timedelta(hours=1)
 

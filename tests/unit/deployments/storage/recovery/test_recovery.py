@@ -51,6 +51,8 @@ from tests.unit.deployments.updating import changed, played
 from tests.unit.node.doorway import House
 from workers.storage.volume.folders import folder_of, found_folders, set_aside
 
+pytestmark = pytest.mark.slow
+
 ACROSS = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 

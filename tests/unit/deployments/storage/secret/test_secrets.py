@@ -24,6 +24,8 @@ from node.outside import OUTSIDE
 from tests.support.rows import instance_row
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 VALUE = "s3cr3t-value-of-the-test"
 
 

@@ -40,6 +40,8 @@ from workers.storage.volume.folders import named_folder, owner_folder, seed_of
 from workers.storage.volume.services import Sizes, copy_awaited, volume_remove
 from workers.streams.terminals import AllocationTerminals
 
+pytestmark = pytest.mark.slow
+
 KEY = "0" * 32
 
 

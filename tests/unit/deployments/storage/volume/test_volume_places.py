@@ -30,7 +30,7 @@ from tests.unit.deployments import world
 from workers.storage.volume.folders import named_folder
 from workers.storage.volume.services import volume_awaited
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
 
 

@@ -36,6 +36,8 @@ from node.volume.services import volume_measured, volume_mounted
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Place:

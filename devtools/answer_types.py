@@ -9,8 +9,9 @@ from typing import Final
 from django.conf import settings
 from pydantic.json_schema import JsonSchemaValue
 
+from dmsweb.pages.api_reference import DOCUMENT
+
 STUB: Final = settings.BASE_DIR / "dmsweb" / "cli" / "common" / "answers.pyi"
-DOCUMENT: Final = settings.BASE_DIR / "docs" / "openapi.json"
 PREFIX: Final = "/api/v1"
 PLAIN: Final = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 HEAD: Final = """\

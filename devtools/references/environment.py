@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from capabilities.rules.numbers import Numbers
-from dmsweb.manual.references.variables import GROUPS, Variable
+from devtools.references.variables import GROUPS, Variable
 
 INTRODUCTION = """\
 # Environment variables

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmsweb.manual.references.tables import declared, page, table
+from devtools.references.tables import declared, page, table
 from node.notice.rules.kinds import ABOUT, Kind, Way, wanted
 
 INTRODUCTION = """\

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
-from dmsweb.api.answers.stub import STUB, answers_stub
+from devtools.answer_types import STUB, answers_stub
 
 
 class Command(BaseCommand):

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 
 from deployments.spec.ensemble.schema import ensemble_schema
-from dmsweb.manual.references.commands import commands_page
-from dmsweb.manual.references.compose import compose_page
-from dmsweb.manual.references.ensemble import ensemble_page
-from dmsweb.manual.references.environment import environment_page
-from dmsweb.manual.references.limits import limits_page
-from dmsweb.manual.references.notices import notices_page
-from dmsweb.manual.references.retention import retention_page
-from dmsweb.manual.references.upgrade import upgrade_page
+from devtools.references.commands import commands_page
+from devtools.references.compose import compose_page
+from devtools.references.ensemble import ensemble_page
+from devtools.references.environment import environment_page
+from devtools.references.limits import limits_page
+from devtools.references.notices import notices_page
+from devtools.references.retention import retention_page
+from devtools.references.upgrade import upgrade_page
 
 
 def references() -> dict[str, str]:

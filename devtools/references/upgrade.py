@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import groupby
 
+from devtools.references.tables import page, table
 from dmsweb.launch.doctor.upgrade import steps
-from dmsweb.manual.references.tables import page, table
 
 INTRODUCTION = """\
 # Steps of an upgrade

@@ -7,7 +7,7 @@ from typing import Any
 
 from deployments.spec.ensemble.schema import ensemble_schema
 from deployments.spec.ensemble.workload.reading import SHAPES
-from dmsweb.manual.references.tables import page, table
+from devtools.references.tables import page, table
 
 INTRODUCTION = """\
 # Members of an ensemble

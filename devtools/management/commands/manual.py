@@ -6,8 +6,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand
 
+from devtools.references import references
 from dmsweb.manual.contents import DOCS
-from dmsweb.manual.references import references
 
 
 class Command(BaseCommand):

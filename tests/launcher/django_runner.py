@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from argparse import ArgumentParser
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -13,9 +11,8 @@ from typing import Any
 from django.core.management.base import CommandError
 from django.test.runner import DiscoverRunner
 
-from capabilities.rules.product import INSTALLED, ROOT
-from dmsweb.launch.assets import assets_try
-from tests.launcher.run import run_tests
+from capabilities.rules.product import ROOT
+from tests.launcher.pytest_run import run_pytest
 
 NEEDED = ("pytest", "pytest_django", "xdist", "hypothesis", "playwright")
 
@@ -32,19 +29,10 @@ class Runner:
         DiscoverRunner.add_arguments(parser)
 
     def run_tests(self, labels: Sequence[str]) -> int:
-        """Run the tests that the labels name, or those of `./dms test`; return 0 if they pass."""
-        if INSTALLED:
-            raise CommandError("the package has no tests: clone the repository, and run them there")
+        """Run the tests that the labels name, or the quick suite; return 0 if they pass."""
         if not all(map(find_spec, NEEDED)):
-            raise CommandError("the tests need more packages: pip install -r requirements-dev.txt")
-        arguments = self.arguments(labels)
-        assets_try()
-        if str(ROOT) not in sys.path[1:]:
-            # Tests start processes with `python -P`, and only the environment of `./dms` knows the checkout.
-            os.environ["PYTHONPATH"] = os.pathsep.join(
-                filter(None, [str(ROOT), os.environ.get("PYTHONPATH")])
-            )
-        return run_tests(arguments)
+            raise CommandError("the tests need more packages: pip install -r requirements/dev.txt")
+        return run_pytest(self.arguments(labels))
 
     def arguments(self, labels: Sequence[str]) -> list[str]:
         """Return pytest's arguments."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set
 
 from deployments.spec.translate import members
-from dmsweb.manual.references.tables import declared, page, table
+from devtools.references.tables import declared, page, table
 
 INTRODUCTION = """\
 # Members of a compose file

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from django.apps import apps
 
 from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
-from dmsweb.manual.references.tables import amount, page, table, variable
+from devtools.references.tables import amount, page, table, variable
 
 INTRODUCTION = """\
 # Retention: how long data is kept

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import click
 
+from devtools.references.tables import table
 from dmsweb.cli.help.table import ALIASES
 from dmsweb.cli.help.text import chapters, contexts_below, options_of
 from dmsweb.cli.main import cli
-from dmsweb.manual.references.tables import table
 
 INTRODUCTION = """\
 # Commands

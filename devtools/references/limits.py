@@ -5,7 +5,7 @@ from __future__ import annotations
 from capabilities.rules.numbers import Numbers
 from deployments.spec.ensemble import limits
 from deployments.spec.template.services import FILES_MAX
-from dmsweb.manual.references.tables import amount, declared, page, table, variable
+from devtools.references.tables import amount, declared, page, table, variable
 
 INTRODUCTION = """\
 # Limits in numbers

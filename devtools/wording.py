@@ -1,4 +1,4 @@
-"""The linter's rule about wording: sentences in the code name their subject. `.ci/run` calls `main`."""
+"""The linter's rule about wording: sentences in the code name their subject."""
 
 from __future__ import annotations
 
@@ -24,10 +24,19 @@ def faults(source: str) -> Iterator[tuple[int, str]]:
 
 def main() -> None:
     """Exit with the list of faults, if there are any."""
-    files = (path for room in ROOMS for path in (ROOT / room).rglob("*.py") if "migrations" not in path.parts)
+    files = (
+        path
+        for room in (*ROOMS, "devtools")
+        for path in (ROOT / room).rglob("*.py")
+        if "migrations" not in path.parts
+    )
     lines = [
         f"{path.relative_to(ROOT)}:{line}: begin with the subject of the sentence: {text}"
         for path in sorted(files)
         for line, text in faults(path.read_text(encoding="utf-8"))
     ]
     sys.exit("\n".join(lines) or None)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,36 @@
+"""`./dms test`: install the Python packages of the tests, and run pytest."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import click
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.launch.environment import SetUpFault
+from tests.launcher.packages import install_python_packages
+from tests.launcher.pytest_run import run_pytest
+from tests.support.examples import EFFORT_VARIABLE
+
+
+@click.command(context_settings={"ignore_unknown_options": True})
+@click.option("--database", type=click.Choice(["sqlite", "postgresql"]), default="sqlite")
+@click.option("--engine", type=click.Choice(["docker", "docker-28", "podman"]))
+@click.option("--long", is_flag=True)
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def main(database: str, engine: str | None, long: bool, arguments: tuple[str, ...]) -> None:
+    """Run the quick suite, or the tests that the arguments choose. CONTRIBUTING.md explains the options."""
+    if long:
+        os.environ[EFFORT_VARIABLE] = "release"
+    try:
+        install_python_packages()
+        sys.exit(run_pytest(arguments, database=database, engine=engine))
+    except SetUpFault as fault:
+        sys.exit(str(fault))
+    except Refusal as refusal:
+        sys.exit(refusal.told)
+
+
+if __name__ == "__main__":
+    main(prog_name="./dms test")

@@ -1,0 +1,1 @@
+"""`.ci/release`: all tests in one queue, with results that outlast an interruption."""

@@ -1,0 +1,155 @@
+"""The queue of `.ci/release`, with real pytest processes in a small checkout."""
+
+from __future__ import annotations
+
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+import psutil
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from tests.launcher.parts import Part
+from tests.launcher.release.jobs import Capacity, Module, find_next_job, plan_jobs, select_modules
+from tests.launcher.release.queue import run_queue
+from tests.launcher.release.results import Result, ResultStore
+from tests.launcher.release.summary import format_summary
+from tests.support.services import wait_for
+
+PART = Part("engine", "", [])
+CAPACITY = Capacity(jobs=3, sites=7)
+LAUNCHER = """
+import signal, sys, pytest
+signal.signal(signal.SIGINT, signal.default_int_handler)
+sys.exit(pytest.main([word for word in sys.argv[1:] if word not in ("--database=sqlite", "-n0")]))
+"""
+ENDLESS_TEST = """
+import pathlib, signal, subprocess, pytest
+
+@pytest.fixture
+def site():
+    yield subprocess.Popen(["sleep", "600"], start_new_session=True)
+    pathlib.Path("../torn-down").touch()
+
+def test_it(site):
+    pathlib.Path("../pid").write_text(str(site.pid))
+    signal.pause()
+"""
+
+
+class Checkout:
+    def __init__(self, folder):
+        self.root = folder / "checkout"
+        self.modules = []
+        (self.root / "tests").mkdir(parents=True)
+        subprocess.run(["git", "init", "-q"], cwd=self.root, check=True)
+        (self.root / ".gitignore").write_text("__pycache__\n.pytest_cache\n")
+        (self.root / "tests/__init__.py").touch()
+        (self.root / "tests/launcher.py").write_text(LAUNCHER)
+
+    def add(self, name, source="def test_it(): pass", seconds=1):
+        note_the_run = f"print({name!r}, file=open('../ran', 'a'), flush=True)\n"
+        (self.root / f"tests/test_{name}.py").write_text(note_the_run + source)
+        self.modules.append(Module(PART, f"test_{name}.py", seconds))
+
+    def open_store(self):
+        return ResultStore(self.root.parent / "results", self.root, ["test_manual.py"])
+
+    def run(self, interrupted=None):
+        """Run the queue, one job at a time, and return the names of the modules that ran."""
+        (ran := self.root.parent / "ran").write_text("")
+        run_queue(self.modules, self.open_store(), Capacity(1, 1), interrupted or Event())
+        return ran.read_text().split()
+
+
+@pytest.fixture
+def checkout(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    return Checkout(tmp_path)
+
+
+def test_long_jobs_come_first_and_short_modules_share_one():
+    jobs = plan_jobs(
+        [Module(PART, "a", 10), Module(PART, "b", 900), Module(PART, "c", 20), Module(PART, "d", 5, 3)]
+    )
+    assert [[module.path for module in job.modules] for job in jobs] == [["b"], ["c", "a"], ["d"]]
+
+
+@pytest.mark.parametrize(
+    "blocked",
+    [
+        Module(PART, "too many sites", 800, sites=9),
+        Module(PART, "the same group", 800, groups=frozenset({"own-engine"})),
+        Module(Part("load", "", [], exclusive=True), "exclusive", 800),
+    ],
+    ids=lambda module: module.path,
+)
+def test_a_job_that_does_not_fit_waits_for_the_running_one(blocked):
+    first, second, third = plan_jobs(
+        [Module(PART, "a", 900, 1, frozenset({"own-engine"})), blocked, Module(PART, "c", 1)]
+    )
+    assert find_next_job([second, third], [first], CAPACITY) is third
+    assert find_next_job([second, third], [], CAPACITY) is second
+    assert find_next_job([first], [second], CAPACITY) is None
+
+
+@pytest.mark.slow
+def test_modules_are_chosen_by_part_or_by_path():
+    modules = select_modules(["load", "tests/integration/test_docker_run.py"])
+    assert sorted(module.part.name for module in modules) == ["docker-28", "executors", "load", "podman"]
+    with pytest.raises(Refusal, match="no part or path nosuch"):
+        select_modules(["nosuch"])
+
+
+@pytest.mark.slow
+def test_only_failures_run_again_and_with_the_same_seed(checkout):
+    checkout.add("broken", "import nosuch")
+    checkout.add("good")
+    checkout.add("good_not", "def test_it(): assert False")
+    checkout.add("killed", "import os; os._exit(0)", seconds=900)
+    seed = checkout.open_store().get_or_create_seed()
+    assert checkout.run() == ["killed", "broken", "good", "good_not"]
+    assert checkout.run() == ["killed", "broken", "good_not"]
+    assert checkout.open_store().get_or_create_seed() == seed
+    *_, total, failures = format_summary(checkout.modules, checkout.open_store()).splitlines()
+    assert total.split()[:4] == ["total", "1", "3", "0"] and total.endswith("FAILED")
+    assert failures.endswith(": tests/test_broken.py tests/test_good_not.py tests/test_killed.py")
+
+
+@pytest.mark.parametrize(
+    ("changed", "still_passed"), [("README.md", [True, False]), ("code.py", [False, False])]
+)
+def test_a_change_of_markdown_repeats_only_its_readers(checkout, changed, still_passed):
+    checkout.add("code")
+    checkout.add("manual")
+    store = checkout.open_store()
+    assert all(store.save(module, Result(passed=1), store.tree) for module in checkout.modules)
+    (checkout.root / changed).write_text("new")
+    assert [checkout.open_store().has_passed(module) for module in checkout.modules] == still_passed
+
+
+@pytest.mark.slow
+def test_a_result_does_not_count_if_the_checkout_changed_meanwhile(checkout):
+    checkout.add("editing", "def test_it(): open('code.py', 'w').close()")
+    before = checkout.open_store()
+    assert checkout.run() == ["editing"]
+    assert [store.load(checkout.modules[0]) for store in (before, checkout.open_store())] == [None, None]
+
+
+@pytest.mark.slow
+def test_an_interruption_keeps_results_and_leaves_no_process(checkout, tmp_path):
+    checkout.add("done", seconds=900)
+    checkout.add("endless", ENDLESS_TEST)
+    (tmp_path / "pid").touch()
+    interrupted = Event()
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(checkout.run, interrupted)
+        try:
+            detached = psutil.Process(int(wait_for((tmp_path / "pid").read_text)))
+        finally:
+            interrupted.set()
+    assert run.result() == ["done", "endless"]
+    assert (tmp_path / "torn-down").exists()
+    assert not detached.is_running() or detached.status() == psutil.STATUS_ZOMBIE
+    assert format_summary(checkout.modules, checkout.open_store()).endswith("1 of 2 modules have not run")

@@ -1,0 +1,98 @@
+"""Each test is in a suite, the quick suite stays within its budget, and `tests/parts.toml` names only what exists."""
+
+from __future__ import annotations
+
+import importlib
+import re
+from fnmatch import fnmatchcase
+
+import pytest
+
+from dmsweb.launch.bytecode import ROOMS
+from tests.launcher.packages import GROUPS
+from tests.launcher.parts import list_modules, load_parts, read_source
+from tests.launcher.times import load_times
+from tests.support import suites
+from tests.support.suites import CI, QUICK, choose_suite, may_have_tests
+
+MODULES = list_modules()
+# Three processes on two cores share these seconds. The rest of five minutes goes to installing and collecting.
+QUICK_BUDGET_S = 400
+READS_DOCUMENTS = re.compile(r"""\.md["']|dmsweb\.manual|tests\.support\.guide""")
+
+
+@pytest.fixture(scope="module")
+def quick_modules():
+    return [module for module in MODULES if may_have_tests(QUICK, module)]
+
+
+def test_each_module_of_the_quick_suite_has_a_recorded_time(quick_modules):
+    times = load_times()
+    unmeasured = [f"tests/{module}" for module in quick_modules if (QUICK, module) not in times]
+    assert not unmeasured, f"record it with: ./dms test --times {' '.join(unmeasured)}"
+
+
+def test_the_quick_suite_is_within_its_budget(quick_modules):
+    times = load_times()
+    seconds = sum(times.get((QUICK, module), 0) for module in quick_modules)
+    assert seconds <= QUICK_BUDGET_S, "make tests faster, or mark some as slow"
+
+
+def test_the_quick_suite_has_unit_tests_of_every_package(quick_modules):
+    assert {module.split("/")[1] for module in quick_modules if module.startswith("unit/")} >= set(ROOMS)
+
+
+def test_each_module_belongs_to_a_part():
+    unlisted = [
+        module for module in MODULES if all(part.is_repeat for part in load_parts().find_parts(module))
+    ]
+    assert unlisted == [], "add it to tests/parts.toml"
+
+
+@pytest.mark.slow
+def test_the_modules_of_the_parts_import_only_what_exists():
+    """Nothing else imports them between two releases, so a name that has gone would show only then."""
+    for module in MODULES:
+        assert importlib.import_module(f"tests.{module.removesuffix('.py').replace('/', '.')}")
+
+
+@pytest.mark.parametrize("part", load_parts().parts.values(), ids=lambda part: part.name)
+def test_a_part_names_modules_and_packages_that_exist(part):
+    for pattern in part.modules:
+        matching = (module for module in MODULES if fnmatchcase(module, pattern))
+        assert any(part in load_parts().find_parts(module) for module in matching), pattern
+    assert set(part.packages) <= set(GROUPS)
+
+
+def test_the_modules_that_read_markdown_run_again_when_it_changes():
+    readers = {module for module in MODULES if READS_DOCUMENTS.search(read_source(module))}
+    assert readers <= set(load_parts().document_readers) <= set(MODULES)
+
+
+def test_only_unit_tests_are_marked_as_slow_or_long():
+    """The markers change nothing for other tests, so they would mislead."""
+    others = (module for module in MODULES if not module.startswith("unit/"))
+    assert [module for module in others if re.search(r"mark\.(slow|long)\b", read_source(module))] == []
+
+
+@pytest.mark.parametrize(
+    ("folder", "module_marker", "test_marker", "suite", "imported_by"),
+    [
+        ("unit", "sqlite", "django_db", QUICK, [QUICK]),
+        ("unit", "sqlite", "slow", CI, [QUICK, CI]),
+        ("unit", "slow", "django_db", CI, [CI]),
+        ("unit", "slow", "quick", QUICK, [QUICK, CI]),
+        ("unit", "slow", "long", None, [CI]),
+        ("e2e", "timeout", "django_db", None, []),
+        ("e2e", "timeout", "ci", CI, [CI]),
+        ("e2e", "quick", "timeout", QUICK, [QUICK]),
+    ],
+)
+def test_folder_and_markers_choose_the_suite(
+    monkeypatch, folder, module_marker, test_marker, suite, imported_by
+):
+    module = f"{folder}/test_a.py"
+    source = f"pytestmark = [\n    pytest.mark.{module_marker},\n]\n@pytest.mark.{test_marker}\ndef test_a(): ...\n"
+    monkeypatch.setattr(suites, "read_source", lambda module: source)
+    assert choose_suite(module, {module_marker, test_marker}) == suite
+    assert [name for name in (QUICK, CI) if may_have_tests(name, module)] == imported_by
