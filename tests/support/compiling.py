@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import compileall
 import os
+import sys
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
@@ -19,6 +20,7 @@ from hypothesis.internal.constants_ast import constants_from_module
 
 from capabilities.rules.product import ROOT
 from dmsweb.launch.bytecode import ROOMS
+from tests.support.suites import is_outside_suite
 
 NO_TRACE = SimpleNamespace(trace=lambda text: None)
 
@@ -44,13 +46,13 @@ def _rewrite(path: Path) -> None:
         rewrite._write_pyc(NO_TRACE, code, seen, kept)
 
 
-def main() -> None:
-    """Share the files out among the processors."""
+def main(suite: str = "") -> None:
+    """Share the files out among the processors, without the test modules that `suite` does not import."""
     paths = [
         path
         for folder in (*ROOMS, "tests")
         for path in sorted((ROOT / folder).rglob("*.py"))
-        if path.parent.name != "migrations"
+        if path.parent.name != "migrations" and not is_outside_suite(path, suite)
     ]
     count = os.cpu_count() or 1
     with ProcessPoolExecutor(count) as pool:
@@ -58,4 +60,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -9,7 +10,7 @@ from collections import Counter
 import pytest
 
 from capabilities.rules.product import ROOT
-from tests.launcher.pytest_run import count_test_processes
+from tests.launcher.pytest_run import PROCESSES_MAX, count_test_processes
 from tests.launcher.times import load_times
 from tests.support.progress import Progress
 from tests.support.suites import CI, QUICK, get_module, has_chosen_paths
@@ -19,7 +20,10 @@ UNMEASURED_S = 200.0
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Run a single file without workers, which starts sooner and lets `-s` show output."""
+    """Return the number of workers. A single file gets none, which starts sooner and lets `-s` show output."""
+    if not has_chosen_paths(config) and config.option.markexpr in ("", QUICK):
+        # These tests hardly wait, and each further worker must import them all.
+        return min(PROCESSES_MAX, len(os.sched_getaffinity(0)))
     paths = {argument.partition("::")[0] for argument in config.args}
     return 0 if len(paths) == 1 and paths.pop().endswith(".py") else count_test_processes()
 
@@ -28,7 +32,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if has_chosen_paths(config) or hasattr(config, "workerinput") or config.option.help:
         return
     # Otherwise each worker would compile the same files. The run itself reports a file that does not compile.
-    compile_tests = [sys.executable, "-m", "tests.support.compiling"]
+    compile_tests = [sys.executable, "-m", "tests.support.compiling", config.option.markexpr]
     subprocess.run(compile_tests, cwd=ROOT, stderr=subprocess.DEVNULL, check=False)
     if config.get_verbosity() < 0:
         config.pluginmanager.register(Progress(config))

@@ -41,10 +41,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not import the modules of other suites, which would take a large share of the quick suite's time."""
-    suite = config.option.markexpr
-    if suite in (QUICK, CI) and collection_path.match("test_*.py"):
-        return None if may_have_tests(suite, get_module(collection_path)) else True
-    return None
+    # False would overrule the other plugins.
+    return is_outside_suite(collection_path, config.option.markexpr) or None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
@@ -84,6 +82,11 @@ def may_have_tests(suite: str, module: str) -> bool:
     module_markers = _find_markers("".join(MODULE_MARKERS.findall(source)))
     combinations = [module_markers, *(module_markers | {marker} for marker in _find_markers(source))]
     return any(choose_suite(module, markers) == suite for markers in combinations)
+
+
+def is_outside_suite(path: Path, suite: str) -> bool:
+    """Say whether the path is a test module that a run with `-m suite` does not need."""
+    return suite in (QUICK, CI) and path.match("test_*.py") and not may_have_tests(suite, get_module(path))
 
 
 def has_chosen_paths(config: pytest.Config) -> bool:

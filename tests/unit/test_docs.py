@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections import Counter
 from dataclasses import fields
 from pathlib import Path
@@ -11,7 +13,6 @@ import click
 import pytest
 
 from capabilities.rules.numbers import Numbers
-from devtools.references import references
 from devtools.references.variables import GROUPS
 from dmsweb.cli.common.command_line import WithCommand
 from dmsweb.cli.help.table import ALIASES
@@ -99,8 +100,15 @@ def test_the_guide_has_examples_and_teaches_one_verb_for_each_job() -> None:
         assert verbs.isdisjoint({*ALIASES, "get"}), page.name
 
 
-def test_the_generated_files_are_those_of_the_code() -> None:
-    stale = [name for name, text in references().items() if (ROOT / "docs" / name).read_text("utf-8") != text]
+def test_the_generated_files_are_those_of_the_code(tmp_path: Path) -> None:
+    # Commands are listed in the order of their imports, which other tests have changed in this process.
+    subprocess.run([sys.executable, ROOT / "manage.py", "manual", "--folder", tmp_path], check=True)
+    assert (tmp_path / "commands.md").exists()
+    stale = [
+        path.name
+        for path in tmp_path.iterdir()
+        if path.read_bytes() != (ROOT / "docs" / path.name).read_bytes()
+    ]
     assert stale == [], "make them again: python manage.py manual"
 
 

@@ -64,6 +64,7 @@ def test_an_engine_that_answers_is_left_alone(monkeypatch: pytest.MonkeyPatch) -
 
 def test_an_engine_that_does_not_start_at_first_is_started_again(monkeypatch: pytest.MonkeyPatch) -> None:
     tries: list[str] = []
+    monkeypatch.delenv("DOCKER_HOST", raising=False)
     monkeypatch.setattr(engine, "engine", lambda: Check("docker", False, "nobody"))
     monkeypatch.setattr("os.getuid", lambda: 0)
     monkeypatch.setattr("shutil.which", lambda name, path=None: f"/usr/sbin/{name}")

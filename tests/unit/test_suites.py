@@ -16,8 +16,8 @@ from tests.support import suites
 from tests.support.suites import CI, QUICK, choose_suite, may_have_tests
 
 MODULES = list_modules()
-# Three processes on two cores share these seconds. The rest of five minutes goes to installing and collecting.
-QUICK_BUDGET_S = 400
+# Two processes on two cores share these seconds. The rest of five minutes goes to installing and collecting.
+QUICK_BUDGET_S = 300
 READS_DOCUMENTS = re.compile(r"""\.md["']|dmsweb\.manual|tests\.support\.guide""")
 
 
@@ -29,7 +29,9 @@ def quick_modules():
 def test_each_module_of_the_quick_suite_has_a_recorded_time(quick_modules):
     times = load_times()
     unmeasured = [f"tests/{module}" for module in quick_modules if (QUICK, module) not in times]
-    assert not unmeasured, f"record it with: ./dms test --times {' '.join(unmeasured)}"
+    assert not unmeasured, (
+        f"mark the module as slow, or record it with: ./dms test --times {' '.join(unmeasured)}"
+    )
 
 
 def test_the_quick_suite_is_within_its_budget(quick_modules):

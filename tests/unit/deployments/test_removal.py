@@ -23,7 +23,7 @@ from workers.streams.log.retention import Kept, sweep, too_much
 from workers.streams.log.storage import RESULTS, root
 
 __all__ = ["site"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def finished(site: Site, who, days_ago: int = 0) -> Deployment:

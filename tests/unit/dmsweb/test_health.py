@@ -8,7 +8,7 @@ from django.test import Client
 from dmsweb.api import monitoring
 from dmsweb.database import schema
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 
 
 @pytest.fixture(autouse=True)

@@ -17,7 +17,7 @@ from node.models import Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 WARNING = "names do not reach across"
 
 

@@ -20,7 +20,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import audit
 from tests.unit.node.doorway import House, house
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DAY = timedelta(days=1)
 
 

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from bench.fuzz import Fuzzer
+
+pytestmark = pytest.mark.slow
 
 
 def test_nearly_good_messages_are_read_or_refused() -> None:

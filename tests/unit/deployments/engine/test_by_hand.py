@@ -17,7 +17,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, deploy, site
 
 __all__ = ["site"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def ask(site: Site, who: Identity, verb: str, pk: str) -> dict[str, Any]:

@@ -20,6 +20,8 @@ from deployments.spec.ensemble.document import ensemble_document
 from node.models import Node
 from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse, submit
 
+pytestmark = pytest.mark.slow
+
 BEFORE = ("deployments", "0046_weight")
 FAR = "did:key:z6MkFar"
 SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "32MiB"}, "disk": {"size": "32MiB"}}

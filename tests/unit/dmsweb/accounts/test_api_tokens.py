@@ -17,6 +17,8 @@ from dmsweb.accounts.roles import may_give, role_assign, role_set
 from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create, token_revoke
 
+pytestmark = pytest.mark.slow
+
 LIST = "/dms/node/deployment/list"
 STATUS = "/dms/node/deployment/status"
 SHUTDOWN = "/dms/node/deployment/shutdown"

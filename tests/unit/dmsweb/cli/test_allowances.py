@@ -23,7 +23,7 @@ from tests.unit.deployments.world import parse_or_refuse
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.request import order_for
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw", "list"))
 
 

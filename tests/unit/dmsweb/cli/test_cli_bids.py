@@ -12,6 +12,8 @@ from dmsweb.cli.deployment import lists, plan, show
 from dmsweb.cli.deployment.show import bid_row, sentence
 from tests.unit.dmsweb.elsewhere import Spread
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def spread(people: Any, monkeypatch: pytest.MonkeyPatch) -> Spread:

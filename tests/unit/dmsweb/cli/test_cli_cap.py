@@ -27,7 +27,7 @@ from tests.unit.dmsweb.conftest import Dms
 from tests.unit.node.doorway import house
 from workers.tasks import monitor
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FRIEND = did_of(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 

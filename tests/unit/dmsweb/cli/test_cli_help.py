@@ -13,6 +13,8 @@ from dmsweb.cli.help.text import chapters, contexts_below, entries, examples_of,
 from dmsweb.cli.main import cli, run
 from dmsweb.pages.navigation import SECTIONS
 
+pytestmark = pytest.mark.slow
+
 ROOT = click.Context(cli, info_name="dms")
 
 

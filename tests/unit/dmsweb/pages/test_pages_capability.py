@@ -8,7 +8,7 @@ from django.utils import timezone
 from node.capability.rules.benchmark import VERSION, hardware_hash
 from node.models import BenchmarkRun, Node
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 FORM = {
     "name": "lab-1",

@@ -15,6 +15,8 @@ from node.outside import OUTSIDE
 from node.peers.services.outgoing import REVOKE
 from tests.unit.dmsweb.elsewhere import site_known
 
+pytestmark = pytest.mark.slow
+
 PATH, ACT = "/peers/messages/", "/peers/messages/act/"
 
 

@@ -14,6 +14,8 @@ from node.outside import OUTSIDE
 from node.peers.services.peers import peer_learn
 from tests.unit.node.other_site import Other
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def somewhere(monkeypatch):

@@ -15,6 +15,8 @@ from node.peers.rules.invitations import Link
 from node.peers.services.peers import peer_learn
 from tests.unit.node.other_site import Other
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def somewhere(monkeypatch):

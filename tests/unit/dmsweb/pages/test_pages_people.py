@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership
 from deployments.placement.quota.services import quota_set
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import role_assign, role_get, role_of, role_set
 from dmsweb.accounts.services import users
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_page_is_for_who_may_see_accounts(people):

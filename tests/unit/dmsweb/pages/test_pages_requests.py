@@ -22,6 +22,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments.world import allocation, ensemble, parse_or_refuse
 from tests.unit.dmsweb.elsewhere import site_known
 
+pytestmark = pytest.mark.slow
+
 PAGE = "/jobs/requests/"
 
 

@@ -11,7 +11,7 @@ from django.test.utils import CaptureQueriesContext
 from deployments.models import Deployment, Schedule
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db(databases="__all__")
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases="__all__")]
 TASK = world.ensemble({"hello": world.allocation()}, metadata={"name": "<b>nightly"})
 
 

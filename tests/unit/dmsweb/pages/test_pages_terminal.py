@@ -14,7 +14,7 @@ from deployments.models import Allocation
 from node.models import Node
 from tests.support.rows import instance_row
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from dmsweb.setup import hosts, upgrade
 from dmsweb.setup.prepare import prepare
 from node.models import Node
 
-pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"])]
 
 
 def test_everything_is_made_once_and_kept_private() -> None:

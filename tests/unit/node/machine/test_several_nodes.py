@@ -20,7 +20,7 @@ from node.selectors import host_node, local_node, node_named
 from node.workers.rules import HOST_VARIABLE
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

@@ -6,6 +6,8 @@ import pytest
 
 from bench.sim.flooding import KINDS, Flooded
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_flood_keeps_no_honest_message_and_no_revocation_out(kind):

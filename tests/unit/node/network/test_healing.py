@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from bench.sim.healing import churn, heal
+
+pytestmark = pytest.mark.slow
 
 
 def test_halves_find_together_within_fifteen_seconds():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -10,6 +11,8 @@ from bench.sim.spreading import death, spread
 from node.network.claims import Claim, State
 from node.network.members import Member
 from node.network.roster import Roster
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_same_seed_gives_the_same_run_and_news_reach_all():

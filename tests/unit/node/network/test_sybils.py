@@ -4,6 +4,8 @@ import pytest
 
 from bench.sim.sybils import sybils
 
+pytestmark = pytest.mark.slow
+
 
 def test_ids_from_before_get_their_part_and_no_more():
     found = sybils(honest=700, old=300, made=0, seed=1)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from dmsweb.sockets.live import allowed_groups
 from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
 from node.notice.selectors import live_group
 from node.notice.services import notify
 from tests.unit.node.notice.conftest import ask, tell, work
+
+pytestmark = pytest.mark.slow
 
 CHANNELS = "/notices/channels/"
 

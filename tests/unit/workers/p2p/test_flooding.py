@@ -22,7 +22,7 @@ from tests.support.site import ROOT
 from tests.unit.workers.p2p.running import running
 
 gossip = pytest.importorskip("workers.p2p.loop.broadcasts.gossip")
-pytestmark = pytest.mark.xdist_group("libp2p")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 FLOOD_S, MEMORY_MIB = 20.0, 128
 
 

@@ -21,6 +21,7 @@ from tests.unit.workers.p2p.running import allowed, gossiping, running
 from workers.transport.libp2p import Libp2p
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.xdist_group("libp2p"),
     pytest.mark.django_db(transaction=True, databases=["default", "nonces"]),
 ]

@@ -18,6 +18,8 @@ from tests.unit.deployments import world
 from workers.executors.base import Cause, Execution, State
 from workers.runner import ending, reconciliation, sync
 
+pytestmark = pytest.mark.slow
+
 DRAINS = {"drain_period": "5m"}
 
 

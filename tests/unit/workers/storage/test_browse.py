@@ -24,6 +24,8 @@ from workers.storage.browse.tree import Fault, Tree
 from workers.storage.browse.unpacker import Rules
 from workers.storage.browse.unpacker import unpacked as unpacked_by
 
+pytestmark = pytest.mark.slow
+
 
 def tree(root: Path) -> Tree:
     return Tree(os.open(root, os.O_RDONLY | os.O_DIRECTORY))

@@ -21,6 +21,8 @@ from tests.support.archives import archive_of
 from workers.storage.browse.tree import FOLDER, Fault, Tree
 from workers.storage.browse.unpacker import unpacked
 
+pytestmark = pytest.mark.slow
+
 
 def unpack(folder: Path, archive: io.BytesIO, only: str = "", **rules: Any) -> list[str]:
     """Unpack as `cp` does, and return what was left out."""

@@ -25,7 +25,7 @@ from tests.unit.node.doorway import House, house
 from tests.unit.node.other_site import Other, reachable
 from workers.tasks import sites
 
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ID = "ab" * 32
 
 

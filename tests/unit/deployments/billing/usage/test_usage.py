@@ -19,7 +19,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
 
 __all__ = ["site"]
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 BEGAN = datetime(2026, 5, 4, 10, 30, tzinfo=UTC)
 GIB = 1 << 30
 

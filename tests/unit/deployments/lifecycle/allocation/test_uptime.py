@@ -19,7 +19,7 @@ from deployments.services.stop import stop_ask
 from tests.support.reports import due
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def begun(**tree: Any) -> Deployment:

@@ -21,7 +21,7 @@ from node.models import Node, NodeEvent
 from node.workers.selectors import node_state
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.fixture

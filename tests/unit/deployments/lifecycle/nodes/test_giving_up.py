@@ -24,7 +24,7 @@ from node.workers.services import leave
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import played
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 
 

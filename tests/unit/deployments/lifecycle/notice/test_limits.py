@@ -22,6 +22,8 @@ from tests.unit.deployments.lifecycle.notice.causes import completes, one, runni
 from tests.unit.deployments.world import GIB
 from tests.unit.node.doorway import House
 
+pytestmark = pytest.mark.slow
+
 
 def all_said() -> list[str]:
     return [said(row) for row in Notice.objects.order_by("pk")]

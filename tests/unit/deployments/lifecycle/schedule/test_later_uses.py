@@ -13,6 +13,8 @@ from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
 from tests.unit.deployments.lifecycle.schedule.conftest import Clock
 
+pytestmark = pytest.mark.slow
+
 DELETE, LIST = "/dms/node/volume/delete", "/dms/node/volume/list"
 JOB = service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}
 TREE = world.ensemble({"job": JOB}, metadata={"name": "nightly"})

@@ -18,7 +18,7 @@ from tests.unit.deployments.played_site import steps
 from tests.unit.deployments.remote.test_changing_parts import pair, release
 
 __all__ = ["pair", "release"]
-pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
 
 def put_to_sleep(pair, there):

@@ -18,7 +18,7 @@ from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
 
 

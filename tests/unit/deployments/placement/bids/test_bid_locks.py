@@ -24,7 +24,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FIRST, SECOND, THIRD = "ab" * 32, "cd" * 32, "ef" * 32
 
 

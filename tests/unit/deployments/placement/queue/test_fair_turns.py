@@ -36,6 +36,8 @@ from node.outside import OUTSIDE
 from tests.support.examples import examples
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 
 def asking(*groups: str, part: float = 0.1) -> list[Asking]:
     return [Asking(f"{group}{number}", group, group, part) for number, group in enumerate(groups)]

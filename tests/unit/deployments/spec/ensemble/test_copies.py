@@ -18,6 +18,8 @@ from deployments.spec.ensemble.parts import for_release
 from deployments.spec.translate import translate
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 
 def container(mode: str = "", **more: Any) -> dict[str, Any]:
     execution = {"type": "docker", "image": "app"} | ({"network_mode": mode} if mode else {})

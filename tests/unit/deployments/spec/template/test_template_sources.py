@@ -18,7 +18,7 @@ from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
 from workers.storage.files.web import ALLOWED_VARIABLE
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def write(folder: Path, name: str, text: str, **fields: object) -> None:

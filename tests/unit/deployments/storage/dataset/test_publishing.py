@@ -17,6 +17,8 @@ from workers.executors.docker.rules.container import files_archive
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["scene"]
 CONTENT = "a row of the table"
 

@@ -25,6 +25,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Place:

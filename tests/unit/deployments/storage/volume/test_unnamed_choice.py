@@ -18,7 +18,7 @@ from deployments.storage.volume.unnamed import going_with, note_unused, unnamed_
 from node.models import Node, Onboarding, Volume
 from tests.unit.deployments import world
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 ANN, BEN = "a" * 16, "b" * 16
 
 

@@ -22,6 +22,8 @@ from deployments.storage.volume.told import volumes_told
 from node.models import Node
 from tests.unit.deployments import world
 
+pytestmark = pytest.mark.slow
+
 DB = 'db: {image: postgres, volumes: ["./postgres/data:/db"]}'
 CACHE = 'cache: {image: redis, volumes: ["./redis/data:/data"]}'
 SHOPS = ("商店", "书店")
