@@ -16,8 +16,8 @@ from tests.support import suites
 from tests.support.suites import CI, QUICK, choose_suite, may_have_tests
 
 MODULES = list_modules()
-# Two processes on two cores share these seconds. The rest of five minutes goes to installing and collecting.
-QUICK_BUDGET_S = 300
+# Two processes share these seconds. The rest of five minutes is for installing, collecting and a slower machine.
+QUICK_BUDGET_S = 240
 READS_DOCUMENTS = re.compile(r"""\.md["']|dmsweb\.manual|tests\.support\.guide""")
 
 
