@@ -117,7 +117,9 @@ def install_dev_packages() -> None:
 def install_python_packages() -> None:
     """Install all Python packages of the tests into the virtual environment."""
     install_dev_packages()
-    network_ensure(Path(sys.prefix), ROOT)
+    failure = network_ensure(Path(sys.prefix), ROOT)
+    if failure and os.environ.get("DMS_REQUIRE") == "all":
+        sys.exit(f"this run may not skip the tests of libp2p, which is not installed: {failure}")
 
 
 def install_system_packages(group_names: Iterable[str] = ()) -> None:

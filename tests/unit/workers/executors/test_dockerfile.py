@@ -216,6 +216,7 @@ def test_a_mode_changes_as_with_chmod(tmp_path: Path) -> None:
         )
         subprocess.run(["chmod", change, path], check=True)
         assert changed(mode, change, folder=folder) == path.stat().st_mode & 0o7777, (oct(mode), change)
+        path.chmod(0o700)  # or pytest cannot delete it without root
 
 
 def test_an_owner_is_looked_up_in_the_image() -> None:
