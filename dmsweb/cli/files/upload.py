@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
@@ -65,8 +66,9 @@ class Sender:
         self._progress = progress
         self._held: dict[str, bytes] = {}
         self._size = 0
-        # So many groups are sent without a question: the site has lacked the last ones completely.
-        self._unasked = self._lacked = 0
+        self._group_numbers = count()
+        # These groups are sent without a question: the site has lacked the one before them completely.
+        self._unasked = range(0)
         self._threads = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="upload")
         self._running: deque[Future[int]] = deque()
 
@@ -94,27 +96,26 @@ class Sender:
         while len(self._running) > AT_ONCE:
             self._wait()
         if self._held:
-            self._running.append(self._threads.submit(self._group, self._held))
+            self._running.append(self._threads.submit(self._group, next(self._group_numbers), self._held))
         self._held, self._size = {}, 0
 
     def _wait(self) -> None:
         self.sent += self._running.popleft().result()
 
-    def _missing(self, group: dict[str, bytes]) -> list[str]:
+    def _missing(self, number: int, group: dict[str, bytes]) -> list[str]:
         """Return the chunks to send. While the site has none of them, it is asked less and less often."""
-        if self._unasked:
-            self._unasked -= 1
+        if number in self._unasked:
             return list(group)
         answer = patiently(
             lambda: self._session.call("/dms/node/deployment/files/missing", {"Parts": list(group)})
         )
         found: list[str] = answer["Missing"]
-        self._lacked = min(2 * self._lacked + 1, UNASKED_MAX) if len(found) == len(group) else 0
-        self._unasked = self._lacked
+        skipped = min(2 * len(self._unasked) + 1, UNASKED_MAX) if len(found) == len(group) else 0
+        self._unasked = range(number + 1, number + 1 + skipped)
         return found
 
-    def _group(self, group: dict[str, bytes]) -> int:
-        missing = {digest: len(group[digest]) for digest in self._missing(group)}
+    def _group(self, number: int, group: dict[str, bytes]) -> int:
+        missing = {digest: len(group[digest]) for digest in self._missing(number, group)}
         self._progress.add(sum(map(len, group.values())) - sum(missing.values()))
         if missing:
             size = sum(missing.values()) + 4 * len(missing)

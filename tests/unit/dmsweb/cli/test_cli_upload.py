@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -86,6 +87,21 @@ def test_an_interrupted_upload_continues(
     site.bodies.clear()
     assert uploading.upload(site, folder, "top").digest != found.digest
     assert sum(map(len, site.bodies)) < 100_000
+
+
+def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(uploading, "GROUP_BYTES", 1)
+    threads = Mock()
+    monkeypatch.setattr(uploading, "ThreadPoolExecutor", lambda *_, **__: threads)
+    site = Played(Store(tmp_path / "store"))
+    site.store.add(b"stored")
+    sender = uploading.Sender(site, Mock())
+    for chunk in (b"stored", b"new"):
+        sender.take(digest_of(chunk), chunk)
+    for call in reversed(threads.submit.call_args_list):
+        send, *arguments = call.args
+        send(*arguments)
+    assert [chunk for body in site.bodies for chunk in unframed(body)] == [b"new"]
 
 
 def test_a_new_file_changes_only_the_part_in_which_it_lies(tmp_path: Path) -> None:
