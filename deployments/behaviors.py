@@ -23,7 +23,6 @@ from deployments.engine.wishes import allocation_start_ask, deployment_start, gr
 from deployments.given import read_given
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.allocation.selectors import current, silent_places
-from deployments.lifecycle.version.hours import rest_end
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
@@ -335,12 +334,9 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
     A name also stops the new version that is about to replace the deployment; an id stops only that deployment.
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    rested = rest_end(deployment)
-    ended = deployment.status in states.TERMINAL and not deployment.sleeping
+    ended = not deployment.expected_to_run
     if ended and unreached(deployment):
         parts_ask_end(deployment)
-        return messages.DeploymentShutdownResponse(ok=True)
-    if ended and rested:
         return messages.DeploymentShutdownResponse(ok=True)
     if ended:
         raise Refusal(

@@ -21,6 +21,7 @@ from deployments.billing.usage.services import usage_keep
 from deployments.lifecycle.chain.selectors import open_waits
 from deployments.models import (
     BEGUN,
+    PAUSED,
     Allocation,
     AllocationSample,
     AllocationTombstone,
@@ -33,7 +34,7 @@ from deployments.models import (
 from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
 from deployments.services.series import kept_by_arrays
-from deployments.services.sleep import sleep_end
+from deployments.services.sleep import end_pause
 from deployments.services.timeline import announce
 from deployments.storage.volume.unnamed import unnamed_drop
 from node.hosts.selectors import leader_node
@@ -59,9 +60,9 @@ def deployments_forget(now: datetime) -> int:
     if not NUMBERS.deployment_kept_s:
         return 0
     over = Deployment.objects.filter(
+        ~PAUSED,
         status__in=states.TERMINAL,
         delete_wanted=False,
-        asleep_at=None,
         completed_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s),
     ).exclude(kept_by_arrays())
     return deployments_delete(list(over.values_list("pk", flat=True)), actor="")
@@ -77,8 +78,8 @@ def _mark(keys: list[str], actor: str) -> int:
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
-        parts_retire(rows, timezone.now())  # it finds sleeping jobs by the mark that `sleep_end` takes away
-        sleep_end(rows)
+        parts_retire(rows, timezone.now())  # it finds paused jobs by the mark that `end_pause` takes away
+        end_pause(rows)
         begun = Allocation.objects.filter(BEGUN, deployment__in=rows)
         AllocationTombstone.objects.bulk_create(
             [

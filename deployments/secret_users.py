@@ -13,7 +13,7 @@ from capabilities.models import Identity, TeamMembership
 from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.lifecycle.schedule.selectors import schedules_visible_to
 from deployments.lifecycle.version.selectors import earlier_in_use, ensemble_in, versions_in_use
-from deployments.models import GOING_ON, Array, Deployment, Schedule, Secret
+from deployments.models import EXPECTED_TO_RUN, Array, Deployment, Schedule, Secret
 from deployments.selectors import visible_to
 from deployments.spec.ensemble.secrets import names_in, secrets_of
 from deployments.storage.secret.rules.registries import host_in
@@ -56,7 +56,7 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[User]]:
 
 def _deployed(people: Q) -> Iterator[tuple[User, set[str]]]:
     """Yield unfinished deployments with the secrets that they need now or in going back."""
-    rows = Deployment.objects.filter(people, GOING_ON, site="", delete_wanted=False)
+    rows = Deployment.objects.filter(people, EXPECTED_TO_RUN, site="", delete_wanted=False)
     naming = versions_in_use(rows).annotate(text=TEXT).filter(NAMING)
     named = defaultdict[str, set[str]](set)
     for version, deployment in naming.values_list("pk", "deployment"):

@@ -20,7 +20,7 @@ from deployments.lifecycle.rights.rules import Rights, feels_rights
 from deployments.lifecycle.rights.services import tight_warnings
 from deployments.lifecycle.version.selectors import readable
 from deployments.models import (
-    GOING_ON,
+    HOLDS_NAME,
     UNLISTED,
     Allocation,
     AllocationTombstone,
@@ -193,7 +193,7 @@ def _find(identity: Identity, key: str) -> Deployment | None:
             raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
         return begun[0]
     named = called(rows, identity, key, what="deployments").order_by("-created_at")
-    live = serving(named.filter(GOING_ON)[:LATEST])
+    live = serving(named.filter(HOLDS_NAME)[:LATEST])
     if len(live) > 1:
         raise _ambiguous(f"named {key} have not ended", live)
     return live[0] if live else last_in_charge(named)

@@ -12,6 +12,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.db.models import Exists, Min, OuterRef, Q
+from django.db.models.functions import Coalesce
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
@@ -24,7 +25,7 @@ from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
 from deployments.lifecycle.allocation.services.health import unwaited
 from deployments.lifecycle.allocation.services.uptime import trouble_of
 from deployments.lifecycle.version.selectors import sleep_after_s, wanted_in, wanted_now
-from deployments.models import GOING_ON, Deployment
+from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.placement.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
 from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
@@ -292,11 +293,11 @@ def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
     if not deployment.predecessors:
         return ()
     whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)
-    rows = Deployment.objects.filter(GOING_ON, pk__in=deployment.predecessors).order_by("created_at")
+    rows = Deployment.objects.filter(EXPECTED_TO_RUN, pk__in=deployment.predecessors).order_by("created_at")
     return tuple(
-        Predecessor(id=key, name=name, stopping=desired == Desired.STOP and not asleep, whole=has_whole)
-        for key, name, desired, asleep, has_whole in rows.values_list(
-            "pk", "name", "desired", "asleep_at", Exists(whole)
+        Predecessor(id=key, name=name, stopping=desired == Desired.STOP and not paused_at, whole=has_whole)
+        for key, name, desired, paused_at, has_whole in rows.values_list(
+            "pk", "name", "desired", Coalesce("asleep_at", "off_hours_at"), Exists(whole)
         )
     )
 

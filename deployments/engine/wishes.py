@@ -20,7 +20,7 @@ from deployments import gate
 from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
-from deployments.engine.rules.ending import ASLEEP
+from deployments.engine.rules.ending import ASLEEP, SHUT_DOWN
 from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.lifecycle.chain.selectors import waiting_reason
 from deployments.lifecycle.version.selectors import ensemble_in
@@ -206,13 +206,15 @@ def deployment_start(
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:
-            # The successors of a sleeper start nothing until they have stopped it, and it has ended.
-            others = namesakes(owner, deployment.name) if deployment.sleeping else ()
+            # The successors of a paused one start nothing until they have stopped it, and it has ended.
+            others = namesakes(owner, deployment.name) if deployment.paused else ()
             waiting = [other.pk for other in others if pk in other.predecessors]
             refuse_second_writer(owner, deployment.name, ensemble, but=[pk, *waiting])
         rows = list(deployment.allocations.select_related("node"))
-        if deployment.sleeping and not chosen:  # what somebody had stopped before stays so
-            rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why == ASLEEP]
+        if deployment.paused and deployment.stopping and not chosen:
+            # What somebody had stopped before stays so.
+            causes = {ASLEEP} if deployment.sleeping else {ASLEEP, SHUT_DOWN, deployment.failure[:120]}
+            rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why in causes]
             rows = rows if changed else _without_failed_tasks(rows)
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
@@ -253,7 +255,7 @@ def deployment_start(
 
 
 def _without_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
-    """Leave out the tasks that had failed before a sleep, unless something that wakes depends on them.
+    """Leave out the tasks that had failed before a pause, unless something that wakes depends on them.
 
     They get the wish `stop`, because a launch fails with every failed instance that is to run.
     """
@@ -267,7 +269,7 @@ def _without_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
     }:
         failed = {name: key for name, key in failed.items() if name not in needed}
     Allocation.objects.filter(pk__in=failed.values()).update(
-        desired=Desired.STOP, desired_why="it had failed before the sleep"
+        desired=Desired.STOP, desired_why="it had failed before the pause"
     )
     return [row for row in rows if row.name not in failed]
 

@@ -159,6 +159,13 @@ class Allocation(Recorded):
     desired_why = models.CharField(
         max_length=120, blank=True, help_text="Why it is to stop or to start again."
     )
+    # It may be null, so that SQLite adds it without copying the table.
+    evicted = models.BooleanField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Its last stop gave the machine back to its owners. It continues there afterwards.",
+    )
     leased = models.BooleanField(
         default=False, help_text="Its site ends it without word of the orchestrator."
     )
@@ -291,6 +298,11 @@ class Allocation(Recorded):
     def stopping(self) -> bool:
         """Whether its attempt has to end; see `STOPPING`."""
         return self.desired in UNWANTED or self.desired_attempt > self.attempt
+
+    @property
+    def paused(self) -> bool:
+        """Whether it was evicted, and waits for its machine."""
+        return states.is_paused(self.desired, self.status, evicted=bool(self.evicted))
 
     @property
     def restarting(self) -> bool:

@@ -34,8 +34,13 @@ LOCK_ORDER = ("-created_at", "pk")
 OF_ARRAY, OF_SCHEDULE = "array:", "schedule:"
 # Inside an OR, SQLite uses the index for a comparison, and reads all rows for IS NOT NULL.
 ASLEEP = models.Q(asleep_at__gt=datetime.fromtimestamp(0, UTC))
-# A sleeping deployment has the status of a stopped one, because programs know that. It has not ended, though.
-GOING_ON = models.Q(status__in=states.UNFINISHED) | ASLEEP
+OFF_HOURS = models.Q(off_hours_at__gt=datetime.fromtimestamp(0, UTC))
+# A paused deployment has the status of a stopped one, because programs know that. It has not ended, though.
+PAUSED = ASLEEP | OFF_HOURS
+# These still need their data. Work that was evicted from its machine stays unfinished, so it is among them.
+EXPECTED_TO_RUN = models.Q(status__in=states.UNFINISHED) | PAUSED
+# A service outside its hours is left out, because it gives way to a newer deployment of its name.
+HOLDS_NAME = models.Q(status__in=states.UNFINISHED) | ASLEEP
 # Nobody has asked for the end of these.
 IN_SERVICE = models.Q(status__in=states.UNFINISHED, desired=Desired.RUN) | ASLEEP
 
@@ -57,6 +62,7 @@ class Deployment(Recorded):
         "has_subnet",
         "on_demand",
         "used_at",
+        "off_hours_at",
         "copies",
     )
 
@@ -189,6 +195,12 @@ class Deployment(Recorded):
         editable=False,
         help_text="It was stopped then because it was idle, and a use starts it. Null once it has room again.",
     )
+    off_hours_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Its hours stopped it then, and start it when they begin again.",
+    )
     copies = models.JSONField(
         null=True, blank=True, editable=False, help_text="The wanted copies of services with `autoscale`."
     )
@@ -260,6 +272,11 @@ class Deployment(Recorded):
             models.Index(
                 fields=["asleep_at"], condition=models.Q(asleep_at__isnull=False), name="deployment_asleep"
             ),
+            models.Index(
+                fields=["off_hours_at"],
+                condition=models.Q(off_hours_at__isnull=False),
+                name="deployment_off_hours",
+            ),
             # For the queue and the sweeps of a node, which must not read its ended deployments.
             models.Index(fields=["orchestrator", "status"], name="deployment_of_node"),
             # For lists of one status, and for the sweep over unfinished deployments.
@@ -326,6 +343,17 @@ class Deployment(Recorded):
     def sleeping(self) -> bool:
         """Whether it sleeps or is falling asleep, and nobody has woken it yet."""
         return self.asleep_at is not None and self.stopping
+
+    @property
+    def paused(self) -> bool:
+        """Whether sleep or its hours have stopped it, so that it starts again by itself."""
+        down = self.stopping or self.status in states.TERMINAL
+        return self.sleeping or (self.off_hours_at is not None and down)
+
+    @property
+    def expected_to_run(self) -> bool:
+        """Whether it is unfinished or paused; see `EXPECTED_TO_RUN`."""
+        return self.status in states.UNFINISHED or bool(self.asleep_at or self.off_hours_at)
 
     @property
     def launched(self) -> bool:

@@ -60,7 +60,7 @@ class Schedule(Recorded):
     It is paused or not. `next_at` moves on in the transaction that stores the runs up to it.
     """
 
-    not_recorded = ("next_at", "reckoned_at", "resting", "source", "ensemble", "one_off")
+    not_recorded = ("next_at", "reckoned_at", "source", "ensemble", "one_off")
 
     id = models.CharField(primary_key=True, max_length=16, default=schedule_id, editable=False)
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="schedules")
@@ -86,7 +86,6 @@ class Schedule(Recorded):
     if_running = models.CharField(max_length=8, choices=choices_of(IfRunning), default=IfRunning.SKIP.value)
     if_missed = models.CharField(max_length=8, choices=choices_of(IfMissed), default=IfMissed.ONCE.value)
     paused = models.BooleanField(default=False)
-    resting = models.BooleanField(default=False, help_text="The hours have stopped the service.")
     next_at = models.DateTimeField(db_index=True, help_text="The first time that has no run yet.")
     reckoned_at = models.DateTimeField(help_text="When that was worked out. It shows a clock that went back.")
     machines = models.CharField(max_length=8, default="any", help_text="Whose machines its runs may use.")
@@ -112,6 +111,11 @@ class Schedule(Recorded):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def resting(self) -> bool:
+        """Whether these hours have stopped their service, and will start it again."""
+        return self.service is not None and self.service.off_hours_at is not None
 
     @property
     def series(self) -> str:

@@ -282,7 +282,7 @@ class DeploymentPage:
     def stoppable(self) -> bool:
         """Whether the deployment can be shut down."""
         deployment = self.deployment
-        return deployment.sleeping or (deployment.status not in states.TERMINAL and not deployment.stopping)
+        return deployment.paused or (deployment.status not in states.TERMINAL and not deployment.stopping)
 
     @property
     def sleep_after(self) -> str:

@@ -28,7 +28,8 @@ from node.peers.selectors.names import SiteNames
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
-    *("created_at", "queued_at", "awaits", "asleep_at", "running_at", "team_id", "owner__name", "owner__did"),
+    *("created_at", "queued_at", "awaits", "asleep_at", "off_hours_at", "running_at"),
+    *("team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.

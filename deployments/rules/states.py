@@ -178,3 +178,8 @@ class TaskState(StrEnum):
 
 
 TASK_UNDER_WAY = (TaskState.QUEUED, TaskState.RUNNING)
+
+
+def is_paused(desired: str, status: str, *, evicted: bool) -> bool:
+    """Say whether an instance waits for its machine. A task that completes during its eviction is done."""
+    return evicted and desired == Desired.STOP and status != AllocationStatus.COMPLETED

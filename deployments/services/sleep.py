@@ -1,4 +1,4 @@
-"""The mark that tells a sleeping deployment from a stopped one. `lifecycle.sleep` decides when it sleeps and wakes."""
+"""The marks that tell a paused deployment from a stopped one. Sleep and hours decide when to set them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db import transaction
 from django.utils import timezone
 
-from deployments.models import ASLEEP, Deployment, Sleep
+from deployments.models import ASLEEP, PAUSED, Deployment, Sleep
 from deployments.rules.states import ALLOCATION_TERMINAL
 from node.machine.rules.resources import Resources, sum_of
 
@@ -44,3 +44,19 @@ def sleep_end(deployments: Collection[Deployment]) -> int:
     for deployment in deployments:
         deployment.asleep_at = None
     return slept
+
+
+def set_off_hours(deployment: Deployment, since: datetime | None) -> None:
+    """Mark a locked deployment as stopped by its hours, or remove that mark."""
+    deployment.off_hours_at = since
+    Deployment.objects.filter(pk=deployment.pk).update(off_hours_at=since)
+
+
+def end_pause(deployments: Collection[Deployment]) -> int:
+    """Keep these deployments from starting again by themselves. Return how many would have."""
+    keys = [deployment.pk for deployment in deployments]
+    if paused := Deployment.objects.filter(PAUSED, pk__in=keys).update(off_hours_at=None):
+        sleep_end(deployments)
+    for deployment in deployments:
+        deployment.asleep_at = deployment.off_hours_at = None
+    return paused

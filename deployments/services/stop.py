@@ -15,7 +15,7 @@ from deployments.rules.demand import LASTS
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.selectors import launched
-from deployments.services.sleep import sleep_end
+from deployments.services.sleep import end_pause
 from deployments.services.timeline import announce, record
 from node.models import Node
 from node.wake import wake
@@ -27,15 +27,15 @@ ADVANCE = "workers.tasks.orchestrate.advance"
 def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool = False) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
-    No use wakes it afterwards. Return 1 for the first request, 0 for others.
+    It does not start by itself afterwards. Return 1 for the first request, 0 for others.
     """
     # Without the lock, a wake or a sleep could come between the two updates, and undo the stop.
     list(Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk).values_list("pk"))
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
-    if sleep_end([deployment]):
+    if end_pause([deployment]):
         asked = 1
-        # A provider prunes no job that it takes for asleep.
+        # A provider prunes no job that it takes for paused.
         sites = list(deployment.parts.filter(whole=False).values_list("site", flat=True))
         parts_tell(deployment, sites, Desired.STOP, timezone.now())
     if asked:

@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
-from deployments.models import GOING_ON, Deployment, Hook
+from deployments.models import EXPECTED_TO_RUN, Deployment, Hook
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on, last_in_charge, visible_to
@@ -24,7 +24,7 @@ SUCCESSOR: Final = "successor"
 
 def namesakes(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return what a replacement replaces, newest first. One that is being stopped counts: it still holds room."""
-    rows = Deployment.objects.filter(GOING_ON, owner=owner, name=name, site="")
+    rows = Deployment.objects.filter(EXPECTED_TO_RUN, owner=owner, name=name, site="")
     return rows.order_by("-created_at")
 
 
@@ -40,7 +40,7 @@ def predecessors_take(owner: Identity, name: str, only: Collection[str] | None =
     rows = list(namesakes(owner, name).select_for_update(no_key=True))
     if only is not None:
         rows = [row for row in rows if not {row.pk, *row.predecessors}.isdisjoint(only)]
-    going = {row.pk for row in rows if row.sleeping or not row.stopping}
+    going = {row.pk for row in rows if row.paused or not row.stopping}
     for row in rows:
         if row.awaits or (row.queued_at and not row.asleep_at) or not going.isdisjoint(row.predecessors):
             stop_ask(row, f"replaced by a new deployment of {owner}", actor=owner.did)
@@ -115,10 +115,10 @@ def _of_former(old: Deployment, new: Deployment) -> str:
 
 def _of_new(old: Deployment, new: Deployment) -> str:
     version = f"the former version {old.pk[:8]}"
-    if old.completed_at is None or old.sleeping:
+    if old.completed_at is None or old.paused:
         if old.pk not in new.predecessors or new.stopping:
             return ""
-        if old.stopping and not old.sleeping:
+        if old.stopping and not old.paused:
             return f"it starts when {version} has ended"
         return (
             f"{version} keeps running until this one is prepared; {DMS} cancel {new.pk[:8]} leaves it at that"

@@ -13,7 +13,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
 from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.models import GOING_ON, Array, Deployment, LendingPause
+from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, LendingPause
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
 from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
@@ -44,10 +44,10 @@ def overview(request: HttpRequest) -> HttpResponse:
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
     newest = array_lines(arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN)
     # The subquery reads two small indexes, where the plain condition would read all rows of the list.
-    going_on = mine.filter(pk__in=Deployment.objects.filter(GOING_ON).order_by().values("pk"))
+    going_on = mine.filter(pk__in=Deployment.objects.filter(EXPECTED_TO_RUN).order_by().values("pk"))
     unfinished = list(light(going_on).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
-        ended = light(mine.filter(status__in=states.TERMINAL, asleep_at=None)).order_by("-created_at")
+        ended = light(mine.filter(~PAUSED, status__in=states.TERMINAL)).order_by("-created_at")
         unfinished += list(ended[: SHOWN - len(unfinished)])
     lines = latest_events(identity, SHOWN) if invocation.may(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
@@ -93,7 +93,7 @@ def _rank(line: Row | ArrayLine) -> tuple[bool, datetime]:
     """Put what has not ended first, and among that the newest."""
     if isinstance(line, ArrayLine):
         return not line.array.ended, line.array.created_at
-    return line.deployment.status in states.UNFINISHED or line.deployment.sleeping, line.deployment.created_at
+    return line.deployment.expected_to_run, line.deployment.created_at
 
 
 @require_safe

@@ -14,7 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.routes import named, service_of
 from deployments.access.open.rules import names_for, secret_digest
-from deployments.models import DOCUMENTS, GOING_ON, Allocation, Deployment, Visit, WebAddress
+from deployments.models import DOCUMENTS, HOLDS_NAME, Allocation, Deployment, Visit, WebAddress
 from deployments.selectors import LATEST, last_in_charge, serving
 from deployments.spec.ensemble.manifest import manifest_key
 from node.site.selectors import own_hosts
@@ -73,7 +73,7 @@ def _deployment(address: WebAddress) -> Deployment | None:
     if address.only:
         return rows.filter(pk=address.only).first()
     newest = rows.filter(owner=address.owner_id, name=address.deployment_name).order_by("-created_at")
-    unfinished = newest.filter(GOING_ON)
+    unfinished = newest.filter(HOLDS_NAME)
     published = unfinished.filter(pk=address.deployment_id).first() if address.deployment_id else None
     return published or next(iter(serving(unfinished[:LATEST])), None) or last_in_charge(newest)
 

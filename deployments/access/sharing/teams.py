@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from django.db import transaction
 from django.db.models import QuerySet
 
@@ -17,6 +19,8 @@ from deployments.services.timeline import announce, page_of, record
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
 from node.pages.live import account_group, changed
+
+START: Final = "/dms/node/deployment/start"
 
 
 def own_teams(identity: Identity, path: str) -> list[str]:
@@ -42,6 +46,11 @@ def demand_rights(owner: Identity, team: Team | None, path: str) -> None:
         raise Refusal("not_authorized", text, status=403, hint="ask an admin for a role that deploys")
     if team is not None:
         _demand_role(owner, team, path)
+
+
+def require_start_permission(deployment: Deployment) -> None:
+    """Raise Refusal unless its owner could run `start` now. A role in its team limits only other people."""
+    demand_rights(deployment.owner, None, START)
 
 
 def _demand_role(identity: Identity, team: Team, path: str) -> None:

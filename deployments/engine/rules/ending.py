@@ -22,6 +22,7 @@ from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
 from node.pages.rules.formats import span
 
 ASLEEP: Final = "the deployment sleeps"
+SHUT_DOWN: Final = "the deployment is shut down"
 
 
 def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -118,7 +119,7 @@ def _unplaced(facts: Facts, now: datetime) -> Fail | None:
 
 def stop(facts: Facts, now: datetime) -> Iterator[Action]:
     """Stop every instance."""
-    why = ASLEEP if facts.asleep else facts.failure or "the deployment is shut down"
+    why = ASLEEP if facts.asleep else facts.failure or SHUT_DOWN
     wanted = [one for one in facts.instances if one.active or (one.desired in WANTED and not one.current)]
     # A provider keeps each instance, because it reports on them.
     held = [one for one in facts.instances if one.desired is Desired.HOLD and facts.job is None]

@@ -10,7 +10,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from capabilities.services import authorize
 from deployments.lifecycle.run.rules import RUN_OF
-from deployments.models import Deployment
+from deployments.models import PAUSED, Deployment
 from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -179,7 +179,7 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
             hint="leave AllOwners out to delete your own",
         )
     rows = visible_to(call.invoker).filter(status__in=states.TERMINAL).exclude(kept_by_arrays())
-    rows = rows.exclude(hours__resting=True).filter(asleep_at=None)  # these start again by themselves
+    rows = rows.exclude(PAUSED)
     if not request.all_owners:
         rows = rows.filter(owner=call.invoker)
     if request.before:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from django.db.models import Q, QuerySet
 from django.db.models.functions import Coalesce
 
-from deployments.models import GOING_ON, Array, Deployment, Wait
+from deployments.models import EXPECTED_TO_RUN, Array, Deployment, Wait
 from deployments.rules.states import PREPARING, ArrayState, Desired
 
 Chained = Deployment | Array
@@ -36,7 +36,7 @@ def waiters_due() -> set[str]:
     """Return the ids of those that wait for something that has ended, or only for room in their quota."""
     waits = open_waits().annotate(waiter=Coalesce("deployment", "array"))
     unmet = waits.filter(met=False)
-    ended = unmet.exclude(after__in=Deployment.objects.filter(GOING_ON).values("pk")).exclude(
+    ended = unmet.exclude(after__in=Deployment.objects.filter(EXPECTED_TO_RUN).values("pk")).exclude(
         after__in=Array.objects.filter(state=ArrayState.RUNNING).values("pk")
     )
     due = Q(pk__in=ended.values("pk")) | ~Q(waiter__in=unmet.values("waiter"))

@@ -19,7 +19,7 @@ from deployments.lifecycle.chain.selectors import Chained, chained_get, open_wai
 from deployments.messages import After
 from deployments.models import Array, Deployment, Wait
 from deployments.rules.outcomes import Outcome
-from deployments.rules.states import TERMINAL, ArrayState
+from deployments.rules.states import ArrayState
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import File
@@ -96,7 +96,7 @@ def _circle(names: Sequence[str]) -> Refusal:
 
 def has_ended(work: Chained) -> bool:
     """Say whether a deployment or an array has ended, in whatever way."""
-    return work.ended if isinstance(work, Array) else work.status in TERMINAL and not work.sleeping
+    return work.ended if isinstance(work, Array) else not work.expected_to_run
 
 
 def demand_possible(owner: Identity, wait: Wait, before: Chained) -> None:

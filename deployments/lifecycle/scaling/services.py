@@ -13,13 +13,12 @@ from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.access.open.routes import named
 from deployments.access.open.traffic import requests_in_flight
-from deployments.access.sharing.teams import demand_rights
+from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import advance_without_bids, locked
 from deployments.engine.update.course import want_copies
 from deployments.lifecycle.allocation.rules.usage import of_granted
 from deployments.lifecycle.scaling.rules import Scale, scaled
 from deployments.lifecycle.sleep.rules import Activity
-from deployments.lifecycle.sleep.services import START
 from deployments.lifecycle.version.selectors import copies_placed, ensemble_in
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
@@ -89,7 +88,7 @@ def _change(seen: Deployment, service: str, before: int, after: int, why: str, n
     counts = {**(seen.copies or {}), service: after}
     work = gate.Work.of(seen, with_copies(ensemble_in(seen.version_id), counts))
     if after > before:
-        demand_rights(seen.owner, seen.team, START)
+        require_start_permission(seen)
         gate.ask_price(work, seen.owner, agreed=False)
     with transaction.atomic():
         deployment = locked(seen.pk)

@@ -31,7 +31,6 @@ from node.pages.rules.formats import span
 
 NEW: Final = "/dms/node/deployment/new"
 RUN: Final = "/dms/node/deployment/run"
-START: Final = "/dms/node/deployment/start"
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from typing import Final
 from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.teams import demand_rights
+from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import locked as deployment_locked
 from deployments.engine.wishes import deployment_start
 from deployments.lifecycle.schedule import checks
@@ -18,6 +18,7 @@ from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.placement.price.services import limit_of, total_of
 from deployments.rules import states
 from deployments.rules.states import RunState, UpdateState
+from deployments.services.sleep import set_off_hours
 from deployments.services.stop import stop_ask
 from node.periodic.hours import Hours
 
@@ -43,7 +44,7 @@ def hours_keep(key: str, service_id: str, now: datetime) -> None:
         else:
             done, edge = _close(schedule, service, now), period.begin
         schedule.next_at, schedule.reckoned_at = edge if done else min(edge, now + AGAIN), now
-        schedule.save(update_fields=["next_at", "reckoned_at", "resting", "agreed_limit"])
+        schedule.save(update_fields=["next_at", "reckoned_at", "agreed_limit"])
         checks.schedule_announce(schedule)
     runs_prune(schedule)
 
@@ -58,23 +59,25 @@ def _close(schedule: Schedule, service: Deployment, now: datetime) -> bool:
     ):
         return False
     stop_ask(service, "it is outside its hours, and starts again when they begin", actor=schedule.owner.did)
-    schedule.resting = True
+    set_off_hours(service, now)
     return True
 
 
 def _open(schedule: Schedule, service: Deployment, due_at: datetime, now: datetime) -> bool:
     """Start the service if its hours have stopped it; return False if that has to be tried again."""
-    if schedule.resting and service.stopping and service.status not in states.TERMINAL:
+    if service.off_hours_at and service.stopping and service.status not in states.TERMINAL:
         return False
-    if not schedule.resting or service.status not in states.TERMINAL or service.delete_wanted:
-        schedule.resting = False
+    if not service.off_hours_at or service.status not in states.TERMINAL or service.delete_wanted:
+        set_off_hours(service, None)
         return True
     later = schedule.owner.deployments.filter(
         name=service.name, site="", created_at__gt=service.completed_at or now
     )
     state, reason = RunState.STARTED, ""
-    if later.filter(delete_wanted=False).exists():
+    # A replacement that still names its predecessors has not taken over.
+    if later.filter(delete_wanted=False, predecessors=[]).exists():
         state, reason = RunState.SKIPPED, "a newer deployment has taken its name"
+        stop_ask(service, reason)
     else:
         try:
             _start(schedule, service, now)
@@ -84,12 +87,13 @@ def _open(schedule: Schedule, service: Deployment, due_at: datetime, now: dateti
     ScheduleRun.objects.update_or_create(
         schedule=schedule, due_at=due_at, asked_by="", defaults={"state": state, "reason": reason}
     )
-    schedule.resting = state is RunState.REFUSED
-    return not schedule.resting
+    if state is RunState.STARTED:
+        set_off_hours(service, None)
+    return state is not RunState.REFUSED
 
 
 def _start(schedule: Schedule, service: Deployment, now: datetime) -> None:
-    demand_rights(schedule.owner, schedule.team, checks.START)
+    require_start_permission(service)
     price = total_of(service)  # its allocations return to their nodes
     checks.demand_price(schedule, price, agreed=price)
     deployment_start(service.pk, actor=schedule.owner.did, name="its hours", now=now)

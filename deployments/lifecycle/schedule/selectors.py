@@ -14,7 +14,7 @@ from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
-from deployments.models import Deployment, Schedule, ScheduleRun
+from deployments.models import PAUSED, Deployment, Schedule, ScheduleRun
 from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
 
@@ -37,7 +37,7 @@ def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
 
 def schedules_listed_for(identity: Identity) -> QuerySet[Schedule]:
     """Return those that lists show, without their long columns. Hours that will start nothing are left out."""
-    over = Q(service__status__in=states.TERMINAL, service__asleep_at=None, resting=False)
+    over = Q(service__status__in=states.TERMINAL) & ~Q(service__in=Deployment.objects.filter(PAUSED))
     return schedules_visible_to(identity).exclude(over).defer("source", "ensemble", "one_off")
 
 

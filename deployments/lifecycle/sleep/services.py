@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Final
 
 from django.core.cache import cache
 from django.db import transaction
@@ -14,7 +13,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import WAKING
 from deployments.access.open.traffic import last_uses
-from deployments.access.sharing.teams import demand_rights
+from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import advance_without_bids, locked
 from deployments.engine.update.course import want_copies
 from deployments.engine.wishes import deployment_start
@@ -32,8 +31,6 @@ from deployments.services.timeline import announce, page_of, record
 from node.notice.rules.kinds import Kind
 from node.notice.services import mended, notify
 from node.pages.rules.formats import span
-
-START: Final = "/dms/node/deployment/start"
 
 
 def idle_among(
@@ -131,7 +128,7 @@ def deployment_wake(deployment_id: str, by: str) -> None:
         if deployment.failure and now < deployment.completed_at + timedelta(seconds=NUMBERS.wake_again_s):
             raise _not_woken(deployment.failure)
         try:
-            demand_rights(deployment.owner, deployment.team, START)
+            require_start_permission(deployment)
             deployment_start(deployment_id, actor="", name=by, now=now)
         except Refusal as refusal:
             cache.set(key, why := refusal.detail, NUMBERS.wake_again_s)

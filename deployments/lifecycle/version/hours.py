@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.utils import timezone
 
 from deployments.models import Deployment, Schedule
+from deployments.services.sleep import set_off_hours
 from deployments.spec.ensemble.model import Ensemble
 
 
@@ -12,6 +13,8 @@ def hours_follow(deployment: Deployment, ensemble: Ensemble) -> None:
     """Store or delete the hours of a locked deployment, and make them due. A job follows its orchestrator instead."""
     if deployment.site or deployment.series or not ensemble.timing.hours:
         Schedule.objects.filter(service=deployment).delete()
+        if deployment.off_hours_at:
+            set_off_hours(deployment, None)
         return
     now = timezone.now()
     values = {
@@ -24,8 +27,3 @@ def hours_follow(deployment: Deployment, ensemble: Ensemble) -> None:
         "agreed_limit": "",
     }
     Schedule.objects.update_or_create(service=deployment, defaults=values)
-
-
-def rest_end(deployment: Deployment) -> bool:
-    """Keep its hours from starting a deployment that a person stops. Return whether they would have."""
-    return bool(Schedule.objects.filter(service=deployment, resting=True).update(resting=False))

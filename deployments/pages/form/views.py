@@ -125,11 +125,21 @@ def _begin(request: HttpRequest) -> HttpResponse:
         rows = (
             visible_to(identity)
             .filter(site="")
-            .only("version", "name", "owner", "status", "desired", "asleep_at", "machines", "team")
+            .only(
+                "version",
+                "name",
+                "owner",
+                "status",
+                "desired",
+                "asleep_at",
+                "off_hours_at",
+                "machines",
+                "team",
+            )
         )
         row = get_object_or_404(rows, pk=again)
         runs = row.owner_id == identity.pk and (
-            row.sleeping or (row.status in states.UNFINISHED and not row.stopping)
+            row.paused or (row.status in states.UNFINISHED and not row.stopping)
         )
         newest = renewed(identity, row.source)
         fields = newest if "newest" in query else in_fields(identity, row.source)

@@ -15,7 +15,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.kept import ASKED
 from deployments.lifecycle.version.selectors import wanted_in
-from deployments.models import Allocation, Bid, Deployment, Part
+from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.placement.bids.services.rounds import changes_parts
 from deployments.remote.rules.leases import slack_for
@@ -113,14 +113,14 @@ def part_release(deployment: Deployment, site: str, now: datetime) -> None:
 
 
 def parts_retire(deployments: Sequence[Deployment], now: datetime) -> None:
-    """Tell the sites that keep containers or sleeping jobs of these deleted deployments that they are over."""
+    """Tell the sites that keep containers or paused jobs of these deleted deployments that they are over."""
     there = (
         Allocation.objects.filter(deployment__in=deployments)
         .exclude(node__site="")
         .exclude(desired=Desired.RETIRE)
     )
     keeping = set(
-        there.filter(ASKED | Q(deployment__asleep_at__isnull=False)).values_list(
+        there.filter(ASKED | Q(deployment__in=Deployment.objects.filter(PAUSED))).values_list(
             "deployment_id", "node__site"
         )
     )

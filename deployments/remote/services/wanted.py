@@ -102,18 +102,20 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
     ]
     held = tuple(row.pk for row, wish in zip(rows, wishes, strict=True) if wish.desired is Desired.HOLD)
     goes_on = any(wish.desired not in UNWANTED for wish in wishes)
-    sleeps = part.deployment.asleep_at and wishes  # a site without instances would never hear of the end
+    deployment = part.deployment
+    # The provider keeps a paused job. One without instances would never hear of the end.
+    paused = wishes and (deployment.asleep_at or deployment.paused or any(row.paused for row in rows))
     common, ensemble = _described(part, rows if goes_on else (), now)
     request = PartRequest(
         **common.model_dump(exclude_unset=True),
         generation=part.generation,
         instances=wishes,
         ensemble=ensemble_document(ensemble) if ensemble and held else None,
-        environment=environment_of(part.deployment) if goes_on else {},
+        environment=environment_of(deployment) if goes_on else {},
         lease_s=lease.seconds,
         person_name=_name_told(part) if held else None,
         network=plan_for(part),
-        asleep=True if sleeps and reaches(_release(part), SLEEP_SINCE) else None,
+        asleep=True if paused and reaches(_release(part), SLEEP_SINCE) else None,
     )
     return Due(PART, request, part.generation, held)
 

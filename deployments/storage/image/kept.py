@@ -11,7 +11,7 @@ from django.db.models import Max, Q
 
 from deployments.lifecycle.allocation.services.kept import startable_deployments
 from deployments.lifecycle.version.selectors import ensemble_in, versions_in_use, versions_kept
-from deployments.models import Allocation, Schedule, ScheduleRun
+from deployments.models import PAUSED, Allocation, Deployment, Schedule, ScheduleRun
 from deployments.rules.states import Desired
 from deployments.services.timeline import node_notice
 from deployments.spec.ensemble.document import ensemble_of
@@ -93,15 +93,14 @@ def images_kept_on(node: Node) -> set[str]:
 
 
 def images_scheduled_on(node: Node) -> set[str]:
-    """Return the images that schedules name, and those that their last runs and resting services had on a node."""
+    """Return the images that schedules name, and those that their last runs and paused services had on a node."""
     documents = Schedule.objects.exclude(ensemble={}).values_list("ensemble", flat=True)
     specs = (spec for document in documents for spec in ensemble_of(document).allocations.values())
     named = {spec.workload.image for spec in specs if spec.executor == "docker"}
     last = ScheduleRun.objects.exclude(deployment=None).order_by().values("schedule").annotate(last=Max("pk"))
     rows = Allocation.objects.filter(
         Q(deployment__in=ScheduleRun.objects.filter(pk__in=last.values("last")).values("deployment"))
-        | Q(deployment__in=Schedule.objects.filter(resting=True).values("service"))
-        | Q(deployment__asleep_at__isnull=False),
+        | Q(deployment__in=Deployment.objects.filter(PAUSED)),
         node=node,
         executor="docker",
         current=True,

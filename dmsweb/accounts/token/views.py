@@ -14,7 +14,7 @@ from capabilities.people.rules import normal
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import tokens_of
 from capabilities.services import is_root
-from deployments.models import GOING_ON
+from deployments.models import EXPECTED_TO_RUN
 from deployments.selectors import visible_to
 from dmsweb.accounts.token.services import tokens_live
 from node.pages.requests import done_told, invoke, refusals_told
@@ -40,7 +40,7 @@ def tokens(request: HttpRequest) -> HttpResponse:
         except Refusal as error:
             refusal = error
     identity = identity_of(request)
-    own = visible_to(identity).filter(GOING_ON)
+    own = visible_to(identity).filter(EXPECTED_TO_RUN)
     context = {
         "tokens": tokens_live(request.user),  # type: ignore[arg-type]
         "made": made["Token"] if made else "",

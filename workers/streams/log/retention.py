@@ -13,7 +13,6 @@ from pathlib import Path
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.times import NS
 from deployments.models import Deployment
-from deployments.rules import states
 from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import storage_in_use, stored_files
 from node.storage.services import files_drop, group_drop
@@ -70,7 +69,9 @@ def sweep(now: datetime) -> int:
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
-    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at").in_bulk(list(folders))
+    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
+        list(folders)
+    )
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     gone = 0
     ended: list[Kept] = []
@@ -80,7 +81,7 @@ def sweep(now: datetime) -> int:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
                 folder_remove(name)
                 gone += 1
-        elif (row := rows[name]).status in states.TERMINAL and row.asleep_at is None:
+        elif not (row := rows[name]).expected_to_run:
             ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
             # These results are the only copy until the host node or the orchestrator has fetched them.
             awaited = on_worker_node() or bool(row.site)
@@ -101,7 +102,7 @@ def _storage_sweep(now: datetime) -> None:
     """Apply the same limits to the site's storage. The copy in the home goes too, or it would be stored again."""
     files = {path_of(file): file for file in stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
     names = {path: path.relative_to(root()).parts[0] for path in files}
-    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at").in_bulk(
+    rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
         set(names.values())
     )
     for name in set(names.values()) - rows.keys():
@@ -109,7 +110,7 @@ def _storage_sweep(now: datetime) -> None:
     ended = [
         Kept(path, file.modified_ns / NS, file.size_bytes, row.owner_id, row.is_array_task)
         for path, file in files.items()
-        if (row := rows.get(names[path])) and row.status in states.TERMINAL and row.asleep_at is None
+        if (row := rows.get(names[path])) and not row.expected_to_run
     ]
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     logs = [kept for kept in ended if kept.path.name != RESULTS]

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
-from deployments.models import GOING_ON, Allocation, Deployment, Schedule
+from deployments.models import EXPECTED_TO_RUN, PAUSED, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
@@ -35,12 +35,8 @@ def resumable() -> QuerySet[Allocation]:
 
 
 def startable_deployments() -> QuerySet[Deployment]:
-    """Return the deployments that need their files and images: unfinished, with kept containers, or with hours."""
-    return Deployment.objects.filter(
-        GOING_ON
-        | Q(pk__in=resumable().values("deployment"))
-        | Q(pk__in=Schedule.objects.filter(resting=True).values("service"), delete_wanted=False)
-    )
+    """Return the deployments that need their files and images: expected to run, or with kept containers."""
+    return Deployment.objects.filter(EXPECTED_TO_RUN | Q(pk__in=resumable().values("deployment")))
 
 
 def held() -> QuerySet[Allocation]:
@@ -79,8 +75,8 @@ def _may_start_again() -> Q:
         | Q(deployment__status__in=states.UNFINISHED)
     )
     since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
-    crashed_long_ago = Q(
-        status=Allocation.Status.FAILED, deployment__completed_at__lte=since, deployment__asleep_at=None
+    crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since) & ~Q(
+        deployment__in=Deployment.objects.filter(PAUSED)
     )
     retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
     return startable & ~crashed_long_ago & ~retired & ~Q(reason=Cause.DISK_LIMIT)

@@ -7,7 +7,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from deployments.lifecycle.allocation.services.kept import startable_deployments
+from deployments.lifecycle.chain.waits import has_ended
 from deployments.models import Schedule
+from deployments.removal import deployments_forget
 from deployments.spec.ensemble.parts import part_of
 from node.notice.models import Notice
 from tests.unit.deployments import world
@@ -114,3 +116,20 @@ def test_a_share_decides_who_sees_and_pauses_the_hours(office: Clock) -> None:
 
 def test_another_site_gets_a_part_without_hours() -> None:
     assert not part_of(world.parse_or_refuse(shop() | OFFICE)[0], ["here"]).timing.hours
+
+
+def test_service_outside_its_hours_has_not_ended(office):
+    office.at(FRIDAY_EVENING)
+    assert not has_ended(office.scene.row)
+    assert deployments_forget(FRIDAY_EVENING + timedelta(days=400)) == 0
+
+
+def test_hours_do_not_start_an_allocation_that_a_person_stopped(office):
+    office.scene.ask("/dms/node/allocation/stop", ID="shop", AllocationName="web")
+    office.work()
+    office.at(FRIDAY_EVENING)
+    office.at(MONDAY_MORNING)
+    assert dict(office.scene.row.allocations.values_list("name", "status")) == {
+        "db": "running",
+        "web": "terminated",
+    }
