@@ -10,6 +10,7 @@ from typing import Any
 from capabilities.models import Identity
 from deployments.lifecycle.sleep.rules import with_sleep
 from deployments.placement.quota.services import limits_of
+from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.spec.ensemble import Parsed, parse, parse_document
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.dataset.selectors import with_datasets
@@ -22,10 +23,11 @@ from node.selectors import host_node
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """A submitted ensemble: the result of parsing it, and its text."""
+    """A submitted ensemble: the result of parsing it, and its text. Stored work adds the owners of its names."""
 
     parsed: Parsed
     text: str
+    name_owners: NameOwners = NO_OWNERS
 
 
 def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Given:
@@ -45,9 +47,12 @@ def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Gi
     return given
 
 
-def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
+def completed(
+    owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS
+) -> tuple[Ensemble, list[str]]:
     """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
-    config = with_datasets(owner, with_images(owner, with_logins(owner, ensemble)))
+    config = with_images(owner, with_logins(owner, ensemble), name_owners)
+    config = with_datasets(owner, config, name_owners)
     config, of_runtime = bound_runtime(owner, volumes_adopted(owner, config))
     preferences = (
         host_node().preferences if any(spec.resources.gpus for spec in config.allocations.values()) else {}

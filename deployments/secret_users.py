@@ -14,6 +14,7 @@ from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.lifecycle.schedule.selectors import schedules_visible_to
 from deployments.lifecycle.version.selectors import earlier_in_use, ensemble_in, versions_in_use
 from deployments.models import EXPECTED_TO_RUN, Array, Deployment, Schedule, Secret
+from deployments.rules.references import NameOwners
 from deployments.selectors import visible_to
 from deployments.spec.ensemble.secrets import names_in, secrets_of
 from deployments.storage.secret.rules.registries import host_in
@@ -44,11 +45,13 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[User]]:
         members.values_list("identity", flat=True)
     )
     logins = any(host_in(row.name) for row in wanted)
-    usable: dict[int, Usable] = {}
+    usable: dict[tuple[int, frozenset[tuple[str, str]]], Usable] = {}
     for user, names in (*_later(owners, logins=logins), *_deployed(Q(owner__in=owners))):
-        if user.owner_id not in usable:
-            usable[user.owner_id] = usable_by(user.owner)
-        known = usable[user.owner_id].found
+        name_owners = NameOwners.parse(user.name_owners)
+        scope = (user.owner_id, frozenset(name_owners.secrets.items()))
+        if scope not in usable:
+            usable[scope] = usable_by(user.owner, name_owners)
+        known = usable[scope].found
         for key in {known[name].pk for name in names if name in known} & users.keys():
             users[key].append(user)
     return users

@@ -37,9 +37,11 @@ from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.placement.consent.rules import Machines
 from deployments.placement.queue.services.queue import refuse_full
 from deployments.placement.quota.services import demand_within
+from deployments.references import resolve_name_owners
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART, can_connect
 from deployments.rules.names import name_checked, name_of
+from deployments.rules.references import NameOwners
 from deployments.services.stop import ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
@@ -59,7 +61,7 @@ from node.models import Node, Peer
 from node.wake import wake
 
 
-def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
+def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble, name_owners: NameOwners) -> None:
     """Raise Refusal if the ensemble has options that nobody would allow, or lacks files, secrets or contracts."""
     if ensemble.timing.schedule:
         raise Refusal(
@@ -70,7 +72,7 @@ def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
         )
     gate.demand_allowances(gate.Work(owner=owner, node=node, ensemble=ensemble))
     demand_bundles(owner, ensemble)
-    demand_secrets(owner, ensemble)
+    demand_secrets(owner, ensemble, name_owners)
     demand_contracts(ensemble.contracts, timezone.now())
 
 
@@ -115,8 +117,9 @@ def deployment_submit(
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
     config = with_runtime(given.parsed.required(), max_runtime_s)
-    config, bounded = completed(owner, config)
-    refuse_unready(owner, node, config)
+    name_owners = resolve_name_owners(owner, config, given.name_owners)
+    config, bounded = completed(owner, config, name_owners)
+    refuse_unready(owner, node, config, name_owners)
     config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
     queue = queue or bool(after)
@@ -151,6 +154,7 @@ def deployment_submit(
             machines=machines,
             orchestrator=node,
             name=called,
+            name_owners=name_owners.document(),
             series=series,
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),

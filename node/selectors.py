@@ -66,13 +66,19 @@ def node_option(node: Node) -> str:
     return "" if node.pk == host_node().pk else f" --node {node.name}"
 
 
+def find_node(nodes: QuerySet[Node], text: str) -> Node | None:
+    """Return the node with this id, peer id, DID or name. Ids come first, because another site chooses its names."""
+    by_id = Q(peer_id=text) | Q(identity__did=text)
+    with contextlib.suppress(ValueError):
+        by_id |= Q(pk=UUID(text))
+    matches = nodes.select_related("identity").filter(by_id | Q(name=text))
+    return min(matches, key=lambda node: node.name == text, default=None)
+
+
 def node_named(text: str) -> Node:
     """Return the site's node with this name, id, peer id or DID. Raise Refusal, with the names of the nodes, if none
     has it."""
-    known = Q(name=text) | Q(peer_id=text) | Q(identity__did=text)
-    with contextlib.suppress(ValueError):
-        known |= Q(pk=UUID(text))
-    node = Node.objects.select_related("identity").filter(known).order_by("created_at").first()
+    node = find_node(Node.objects.all(), text)
     if node is None:
         names = ", ".join(Node.objects.order_by("name").values_list("name", flat=True)[:20])
         raise Refusal(

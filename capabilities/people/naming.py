@@ -1,22 +1,25 @@
 """The one rule for names that people choose: a name means the caller's own, and `owner/name` that of somebody else.
 
 Nobody can take over a name by sharing something, because what others have counts only if the caller has nothing of
-that name, and only if it is clear whose is meant.
+that name, and only if it is clear whose is meant. Work that uses a name later stores the owner beside it, and the name
+then means nobody else's. Things without an owner, such as sites, only need `require_unique`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
 from django.db.models import Model, Q, QuerySet
 
-from capabilities.models import Identity
+from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 
 Row = TypeVar("Row", bound=Model)
+Match = TypeVar("Match")
 # Stands for the owner of a row that has none.
 NOBODY: Final = "nobody"
+TEAM_PREFIX: Final = "team:"
 SHOWN: Final = 5
 
 
@@ -27,11 +30,16 @@ def called(
     *,
     what: str,
     named: Callable[[str], Q] = lambda name: Q(name=name),
+    stored_owner: str = "",
 ) -> QuerySet[Row]:
     """Return those of `rows` that `key` means for the identity. They all have one owner; there may be none.
 
     Raise Refusal `ambiguous` if the rows of several other owners have the name. `what` is the plural for that refusal.
+    With a `stored_owner`, from `make_owner_key`, only the rows of that owner count.
     """
+    if stored_owner:
+        rows = rows.filter(Q(owner=None) if stored_owner == NOBODY else Q(owner__did=stored_owner))
+        return rows.filter(named(key)) or rows.filter(named(key.partition("/")[2]))
     own = rows.filter(named(key), owner=identity)
     if own.exists():
         return own
@@ -43,6 +51,38 @@ def called(
     if len(owners) > 1:
         raise _ambiguous(what, key if whose is None else name, owners)
     return found
+
+
+def pick_meant(by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = "") -> list[Match]:
+    """Apply the rule of `called` to loaded things of one name. More than one result means that it is ambiguous."""
+    owner = stored_owner or make_owner_key(identity)
+    if owner in by_owner:
+        return [by_owner[owner]]
+    return [] if stored_owner else list(by_owner.values())
+
+
+def require_unique(
+    matches: Iterable[Match], name: str, *, what: str, spell: Callable[[Match], str], code: str = "ambiguous"
+) -> Match | None:
+    """Return the only match of a name, or None. Raise Refusal for several; `spell` says what to type for each."""
+    listed = list(matches)
+    if len(listed) > 1:
+        raise _make_refusal(what, name, sorted(map(spell, listed)), "say which one", code)
+    return listed[0] if listed else None
+
+
+def make_owner_key(owner: Identity | Team | None) -> str:
+    """Return what to store for an owner. A later account or team of the same name has another key."""
+    if isinstance(owner, Team):
+        return f"{TEAM_PREFIX}{owner.pk}"
+    return NOBODY if owner is None else owner.did
+
+
+def describe_owner(owner_key: str) -> str:
+    """Return the name of a stored owner, for a message."""
+    if owner_key.startswith(TEAM_PREFIX):
+        return str(Team.objects.filter(pk=owner_key.removeprefix(TEAM_PREFIX)).first() or "a former team")
+    return str(Identity.objects.filter(did=owner_key).first() or owner_key)
 
 
 def owner_called(name: str) -> Q | None:
@@ -64,12 +104,16 @@ def full_name(owner: Identity | None, name: str) -> str:
 
 def _ambiguous(what: str, name: str, owners: Sequence[int | None]) -> Refusal:
     known = Identity.objects.in_bulk([key for key in owners if key])
-    choices = sorted(full_name(known[key] if key else None, name) for key in owners[:SHOWN])
-    listed = ", ".join(choices) + (", ..." if len(owners) > SHOWN else "")
+    choices = sorted(full_name(known[key] if key else None, name) for key in owners)
+    return _make_refusal(what, name, choices, "give the owner too", "ambiguous")
+
+
+def _make_refusal(what: str, name: str, choices: list[str], advice: str, code: str) -> Refusal:
+    listed = ", ".join(choices[:SHOWN]) + (", ..." if len(choices) > SHOWN else "")
     return Refusal(
-        "ambiguous",
+        code,
         f"several {what} are called {name}: {listed}",
         status=409,
-        hint=f"give the owner too, as in {choices[0]}",
-        choices=choices,
+        hint=f"{advice}, as in {choices[0]}",
+        choices=choices[:SHOWN],
     )

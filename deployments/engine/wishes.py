@@ -22,12 +22,15 @@ from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.rules.ending import ASLEEP, SHUT_DOWN
 from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.chain.restarting import renew_deployment_waits
 from deployments.lifecycle.chain.selectors import waiting_reason
+from deployments.lifecycle.chain.waits import unmount_results
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment
 from deployments.placement.bids.services.predecessors import replaced_by
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.rules.references import NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.series import refuse_array_task
 from deployments.services.sleep import sleep_end
@@ -202,7 +205,11 @@ def deployment_start(
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
         _refuse_start(deployment)
         owner, ensemble = deployment.owner, ensemble_in(deployment.version_id)
-        refuse_unready(owner, deployment.orchestrator, ensemble)
+        partly = bool(chosen) and deployment.allocations.exclude(pk__in=chosen).exists()
+        renew_deployment_waits(deployment, ensemble, partly=partly)
+        if deployment.awaits:  # the results that it had may be gone, and are not needed
+            ensemble = unmount_results(ensemble, deployment.waits.all())
+        refuse_unready(owner, deployment.orchestrator, ensemble, NameOwners.parse(deployment.name_owners))
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:

@@ -19,7 +19,17 @@ class Array(Recorded):
     failed | cancelled -> running, when somebody runs the rest again. Every change locks this row first.
     """
 
-    not_recorded = ("ensemble", "running", "done", "failed", "cancelled", "next_at", "held_at", "watched_at")
+    not_recorded = (
+        "name_owners",
+        "ensemble",
+        "running",
+        "done",
+        "failed",
+        "cancelled",
+        "next_at",
+        "held_at",
+        "watched_at",
+    )
 
     id = models.CharField(primary_key=True, max_length=32)
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="arrays")
@@ -53,6 +63,9 @@ class Array(Recorded):
     )
     grid = models.JSONField(
         default=list, blank=True, help_text="The names of its variables, each with its values."
+    )
+    name_owners = models.JSONField(
+        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
     )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     ensemble = models.JSONField(help_text="The parsed ensemble (V1) of every task, without its variables.")

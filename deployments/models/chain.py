@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from django.db import models
 
 
 class Wait(models.Model):
     """One deployment or array waits for the end of another one, which may be deleted meanwhile.
 
-    It is `met` once that has ended as it should, and its results are stored. The rows stay with who has waited.
+    It is `met` once that has ended as it should, and its results are stored. The rows stay with who has waited,
+    and are open again when that starts after another run of its predecessor.
     """
 
     deployment = models.ForeignKey(
@@ -19,9 +22,23 @@ class Wait(models.Model):
     )
     after = models.CharField(max_length=64, db_index=True, help_text="The id of a deployment or an array.")
     name = models.CharField(max_length=200, help_text="The name of that one.")
+    after_owner = models.ForeignKey(
+        "capabilities.Identity",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="Whose later work of this name takes its place; empty if it was named by its id.",
+    )
+    after_ended_at = models.DateTimeField(
+        null=True, blank=True, help_text="The end of the run that last met it."
+    )
     any_end = models.BooleanField(default=False, help_text="That one need not succeed.")
     path = models.TextField(blank=True, help_text="Where its results are mounted; empty: nowhere.")
     bundle = models.CharField(max_length=64, blank=True, help_text="The digest of these results.")
+    earlier_bundles = models.JSONField(
+        default=list, blank=True, help_text="The digests of earlier results, which versions may still mount."
+    )
     met = models.BooleanField(default=False)
 
     class Meta:
@@ -34,3 +51,7 @@ class Wait(models.Model):
 
     def __str__(self) -> str:
         return f"{self.name} {'has ended' if self.any_end else 'has succeeded'}"
+
+    def is_met_by(self, key: str, ended_at: datetime | None) -> bool:
+        """Say whether the run that has met it is that of the work with this id and this end."""
+        return self.met and ended_at is not None and (self.after, self.after_ended_at) == (key, ended_at)

@@ -64,6 +64,7 @@ class Deployment(Recorded):
         "used_at",
         "off_hours_at",
         "copies",
+        "name_owners",
     )
 
     Status: TypeAlias = states.Status
@@ -215,6 +216,9 @@ class Deployment(Recorded):
         help_text="When everything had been started for the first time.",
     )
     completed_at = models.DateTimeField(null=True, blank=True, editable=False)
+    name_owners = models.JSONField(
+        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
+    )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     reasons = models.JSONField(default=list, blank=True, help_text="Each failed check with its numbers.")
     demand = models.JSONField(

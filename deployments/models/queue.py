@@ -60,7 +60,7 @@ class Schedule(Recorded):
     It is paused or not. `next_at` moves on in the transaction that stores the runs up to it.
     """
 
-    not_recorded = ("next_at", "reckoned_at", "source", "ensemble", "one_off")
+    not_recorded = ("next_at", "reckoned_at", "source", "ensemble", "one_off", "name_owners")
 
     id = models.CharField(primary_key=True, max_length=16, default=schedule_id, editable=False)
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="schedules")
@@ -96,6 +96,9 @@ class Schedule(Recorded):
     )
     agreed_price = models.JSONField(default=list, blank=True, help_text="That price for an hour.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
+    name_owners = models.JSONField(
+        null=True, blank=True, editable=False, help_text="Whose secrets, datasets and disk images it names."
+    )
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     one_off = models.JSONField(default=dict, blank=True, help_text="The service and command of a one-off.")
     source = models.TextField(blank=True, help_text="The YAML as submitted.")

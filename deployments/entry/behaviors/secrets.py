@@ -14,6 +14,7 @@ from deployments.access.sharing.teams import own_team
 from deployments.engine.wishes import allocation_restart_ask
 from deployments.models import Allocation, Deployment, Part, Secret
 from deployments.rules import states
+from deployments.rules.references import NameOwners
 from deployments.secret_users import User, kind_of, seen_by, users_of
 from deployments.selectors import lacks_on, visible_to
 from deployments.spec.ensemble.secrets import secrets_of
@@ -78,7 +79,7 @@ def _restart(call: Call, secret: Secret, users: list[User]) -> tuple[list[str], 
     """Restart the allocations that run with a secret, as far as the caller may do so."""
     done, left = list[str](), list[str]()
     for deployment in (one for one in users if isinstance(one, Deployment)):
-        known = usable_by(deployment.owner).found
+        known = usable_by(deployment.owner, NameOwners.parse(deployment.name_owners)).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
         for row in running.select_related("deployment", "node"):
             names = secrets_of(row.declared)

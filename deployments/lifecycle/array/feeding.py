@@ -30,6 +30,7 @@ from deployments.models import Array, ArrayTask, Deployment
 from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import limit_of
 from deployments.rules import states
+from deployments.rules.references import NameOwners
 from deployments.rules.states import ArrayState, TaskState
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.submit import deployment_submit
@@ -184,7 +185,7 @@ def _deployment(array: Array, task: ArrayTask, given: Given) -> Deployment:
     return deployment_submit(
         owner=array.owner,
         node=array.orchestrator,
-        ensemble=Given(replace(given.parsed, ensemble=ensemble), text),
+        ensemble=Given(replace(given.parsed, ensemble=ensemble), text, NameOwners.parse(array.name_owners)),
         now=timezone.now(),  # the queue keeps the order of arrival
         deadline_s=array.deadline_s,
         name=task_name(array.name, task.index),

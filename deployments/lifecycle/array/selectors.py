@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.people.naming import called
+from capabilities.people.naming import called, require_unique
 from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -34,7 +34,9 @@ def array_get(identity: Identity, key: str, to: str = "") -> Array:
         ID_SHORT <= len(key) <= ID_LENGTH
         and not rows.filter(owner=identity, name=key).exclude(pk=key).exists()
     ):
-        found = rows.filter(pk__startswith=key).first()
+        found = require_unique(
+            rows.filter(pk__startswith=key), key, what="arrays", spell=lambda array: array.pk
+        )
     found = found or called(rows, identity, key, what="arrays").first()
     if found is None:
         refusal = not_found("array", key)

@@ -19,6 +19,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.given import Given, completed, with_runtime
 from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
+from deployments.lifecycle.chain.restarting import renew_array_waits
 from deployments.lifecycle.chain.selectors import open_waits, waiting_reason
 from deployments.lifecycle.chain.waits import waits_for
 from deployments.messages import After
@@ -26,6 +27,7 @@ from deployments.models import Array, ArrayTask, Deployment
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.consent.rules import Machines
 from deployments.placement.quota.services import demand_within
+from deployments.references import resolve_name_owners
 from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.rules.names import name_checked, name_of
@@ -67,9 +69,11 @@ def array_submit(
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
     demand_room()
-    ensemble = with_datasets(owner, with_runtime(given.parsed.required(), options.max_runtime_s))
+    ensemble = with_runtime(given.parsed.required(), options.max_runtime_s)
+    name_owners = resolve_name_owners(owner, ensemble)
+    ensemble = with_datasets(owner, ensemble, name_owners)
     demand_tasks(ensemble)
-    refuse_unready(owner, node, completed(owner, ensemble)[0])
+    refuse_unready(owner, node, completed(owner, ensemble, name_owners)[0], name_owners)
     deadline_seconds(options.deadline_s)
     demand_within(owner, demand_of(ensemble), ensemble.max_runtime_s)
     name = name_checked(name_of(ensemble, options.name))
@@ -93,6 +97,7 @@ def array_submit(
             reason=STORING,
             held_at=now,
             awaits=True if waits else None,
+            name_owners=name_owners.document(),
             grid=list(tasks.grid.axes),
             ensemble=ensemble_document(ensemble),
         )
@@ -188,6 +193,7 @@ def array_retry(array: Array, *, agreed: bool, resized: Ensemble | None = None) 
     if array.ended:
         _demand_place(array.owner, 0)
         array.started_at = None
+    renew_array_waits(array)
     array.state, array.stopping, array.reason = ArrayState.RUNNING, False, waiting_reason(array.waits.all())
     array.next_at = array.held_at = array.ended_at = None
     if resized is not None:

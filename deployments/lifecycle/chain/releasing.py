@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from django.db import transaction
+from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -14,13 +15,17 @@ from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.lifecycle.array import services as arrays
 from deployments.lifecycle.array.settling import Awaited
+from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
 from deployments.lifecycle.chain.selectors import Chained, chained_get, waiting_reason, waits_of
 from deployments.lifecycle.chain.waits import (
     demand_possible,
     has_ended,
+    has_succeeded,
+    mount_results,
     never,
+    reopen_wait,
+    require_declared_results,
     results_are_gone,
-    with_results,
 )
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.lifecycle.version.services import version_add
@@ -28,7 +33,7 @@ from deployments.models import Allocation, Array, Deployment, Wait
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.quota.services import demand_within
 from deployments.rules.events import EventKind
-from deployments.rules.states import TaskState
+from deployments.rules.states import Desired, TaskState
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.timeline import announce, begun_at, record
 from deployments.spec.ensemble.copies import with_copies
@@ -49,7 +54,7 @@ def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
         return
     try:
         for wait in waits:
-            wait.met = wait.met and not results_are_gone(waiter.owner, wait)
+            _update_wait(waiter, wait)
             if not wait.met:
                 _meet(wait, waiter.owner, awaited, gather)
         if all(wait.met for wait in waits):
@@ -65,6 +70,21 @@ def waiter_follow(key: str, awaited: Awaited, gather: Gather) -> None:
             _fail(waiter, f"it cannot start: {refusal.detail}")
 
 
+def _update_wait(waiter: Chained, wait: Wait) -> None:
+    """Reopen a wait whose predecessor has run again, and pass it on if a failed one has been replaced."""
+    before = chained_get(wait.after)
+    if wait.met:
+        ran_again = before is not None and not wait.is_met_by(before.pk, get_end_time(before))
+        if not ran_again and not results_are_gone(waiter.owner, wait):
+            return
+    if before is None or (has_ended(before) and not wait.any_end and not has_succeeded(before)):
+        before = find_current_predecessor(waiter, wait) or before
+    if before is None:
+        raise never(f"{wait.name} is deleted")
+    if wait.met or before.pk != wait.after:
+        reopen_wait(waiter, wait, before)
+
+
 def _meet(wait: Wait, owner: Identity, awaited: Awaited, gather: Gather) -> None:
     if (before := chained_get(wait.after)) is None:
         raise never(f"{wait.name} is deleted")
@@ -72,22 +92,34 @@ def _meet(wait: Wait, owner: Identity, awaited: Awaited, gather: Gather) -> None
     if not has_ended(before):
         return
     if wait.path:
+        require_declared_results(wait, before)
         sources = _sources(before)
         if any(awaited(allocation) for _, allocation in sources):
             return
-        wait.bundle = gather(owner, sources)
-    wait.met = True
-    Wait.objects.filter(pk=wait.pk).update(met=True, bundle=wait.bundle)
+        bundle = gather(owner, sources)
+        afterwards = chained_get(before.pk)
+        if afterwards is None or get_end_time(afterwards) != get_end_time(before):
+            return  # it started again during the copy, which may have files of both runs
+        wait.bundle = bundle
+    wait.met, wait.after_ended_at = True, get_end_time(before)
+    Wait.objects.filter(pk=wait.pk).update(
+        met=True, after=before.pk, after_ended_at=wait.after_ended_at, bundle=wait.bundle
+    )
 
 
 def _sources(work: Chained) -> list[tuple[str, Allocation]]:
     """Return the allocations that have run, with their folders: the index of a task, and the name of one of several."""
     if isinstance(work, Array):
         ended = work.tasks.filter(state__in=(TaskState.DONE, TaskState.FAILED))
+        deleted = ended.filter(Q(deployment=None) | Q(deployment__delete_wanted=True), state=TaskState.DONE)
+        if task := deleted.order_by("index").first():
+            raise never(f"task {task.index} of {work.name} is deleted with its results")
         indices = {key: f"{index}/" for key, index in ended.values_list("deployment", "index")}
         rows = Allocation.objects.filter(deployment__in=ended.values("deployment"))
     else:
         indices, rows = {}, Allocation.objects.filter(deployment=work)
+        if not has_succeeded(work):  # a retired instance has the results of an earlier run
+            rows = rows.exclude(desired=Desired.RETIRE)
     ran = list(rows.filter(current=True).exclude(attempt=0).select_related("node", "deployment"))
     several = len(ensemble_of(work.ensemble).allocations) > 1
     return [(indices.get(row.deployment_id, "") + row.name * several, row) for row in ran]
@@ -104,7 +136,7 @@ def _locked(waiter: Chained) -> Chained | None:
 def _release(waiter: Chained, waits: Sequence[Wait]) -> None:
     row = _locked(waiter)
     if isinstance(row, Array):
-        row.ensemble = ensemble_document(with_results(ensemble_of(row.ensemble), waits))
+        row.ensemble = ensemble_document(mount_results(ensemble_of(row.ensemble), waits))
         row.awaits, row.reason = None, ""
         arrays.array_changed(row)
     elif row is not None:
@@ -112,7 +144,7 @@ def _release(waiter: Chained, waits: Sequence[Wait]) -> None:
 
 
 def _deployment_release(deployment: Deployment, waits: Sequence[Wait], now: datetime) -> None:
-    ensemble = with_results(ensemble_in(deployment.version_id), waits)
+    ensemble = mount_results(ensemble_in(deployment.version_id), waits)
     try:
         demand_within(deployment.owner, demand_of(with_copies(ensemble)), ensemble.max_runtime_s)
     except Refusal as refusal:
@@ -148,7 +180,7 @@ def _fail(waiter: Chained, reason: str) -> None:
     """Fail a waiter. It keeps its waits, so it waits again if somebody starts it again."""
     row = _locked(waiter)
     if isinstance(row, Array):
-        row.tasks.update(state=TaskState.CANCELLED)
+        row.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
         row.reason = reason
         arrays.array_changed(row)
     elif row is not None:

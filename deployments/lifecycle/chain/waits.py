@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.refusal import Refusal
 from deployments import selectors as deployments
 from deployments.access.exec.services import EXEC
 from deployments.access.sharing.checks import capability_refused
 from deployments.given import read_given
 from deployments.lifecycle.array import selectors as arrays
+from deployments.lifecycle.chain.predecessors import get_predecessor, is_id
 from deployments.lifecycle.chain.selectors import Chained, chained_get, open_waits, waits_of
 from deployments.messages import After
 from deployments.models import Array, Deployment, Wait
@@ -40,48 +41,48 @@ def waits_for(owner: Identity, name: str, ensemble: Ensemble, asked: Sequence[Af
     ):
         text = f"{NUMBERS.waiting_max:,} deployments of {owner} wait for others, which is the limit"
         raise Refusal("too_many_waiting", text, status=409, hint="submit many tasks as one array")
+
+    def is_unfinished_namesake(work: Chained) -> bool:
+        return (work.owner_id, work.name) == (owner.pk, name) and not has_ended(work)
+
     waits = []
     for one in asked:
         if one.name == name:
             raise _circle([name])
-        before = _named(owner, one.name)
+        before = get_predecessor(owner, one.name)
         wait = Wait(
             after=before.pk,
             name=before.name,
+            after_owner=None if is_id(one.name, before) else before.owner,
             any_end=one.any_end,
             path=one.results.rstrip("/") or one.results,
         )
-        _refuse_circle(owner, name, before)
+        _refuse_circle(owner, name, before, is_unfinished_namesake)
         demand_possible(owner, wait, before)
-        _demand_results(wait, before)
+        require_declared_results(wait, before)
         waits.append(wait)
     if any(wait.path for wait in waits):
-        read_given(ensemble_document(with_results(ensemble, waits))).parsed.required()
+        read_given(ensemble_document(_add_result_mounts(ensemble, waits))).parsed.required()
     return waits
 
 
-def _named(owner: Identity, key: str) -> Chained:
-    """Return the deployment or array that a name means: the owner's own before others, and then the newer one."""
-    found: list[Chained] = []
-    for get in (deployments.deployment_get, arrays.array_get):
-        try:
-            found.append(get(owner, key))
-        except Refusal as refusal:
-            if refusal.code != "not_found":
-                raise
-    if not found:
-        missing = not_found("deployment or array", key)
-        missing.hint = "submit it first, and give its name or its id"
-        raise missing
-    return max(found, key=lambda work: (work.owner_id == owner.pk, work.created_at))
+def reopen_wait(waiter: Chained, wait: Wait, predecessor: Chained) -> None:
+    """Let a stored wait await the current run of a predecessor. Raise Refusal if that can never meet it."""
+    _refuse_circle(waiter.owner, waiter.name, predecessor, lambda work: work == waiter)
+    demand_possible(waiter.owner, wait, predecessor)
+    require_declared_results(wait, predecessor)
+    if wait.bundle and wait.bundle not in wait.earlier_bundles:
+        wait.earlier_bundles = [*wait.earlier_bundles, wait.bundle]
+    wait.after, wait.met, wait.bundle = predecessor.pk, False, ""
+    wait.save(update_fields=["after", "met", "bundle", "earlier_bundles"])
 
 
-def _refuse_circle(owner: Identity, name: str, first: Chained) -> None:
-    """Raise Refusal if `first` is, or waits through others for, unfinished work with the name of the new one."""
+def _refuse_circle(owner: Identity, name: str, first: Chained, is_waiter: Callable[[Chained], bool]) -> None:
+    """Raise Refusal if `first` is, or waits through others for, the waiter called `name`."""
     seen, ways = {first.pk}, [(first, [name])]
     while ways:
         work, way = ways.pop()
-        if (work.owner_id, work.name) == (owner.pk, name) and not has_ended(work):
+        if is_waiter(work):
             raise _circle(way)
         for key in set(waits_of(work.pk).filter(met=False).values_list("after", flat=True)) - seen:
             seen.add(key)
@@ -97,6 +98,13 @@ def _circle(names: Sequence[str]) -> Refusal:
 def has_ended(work: Chained) -> bool:
     """Say whether a deployment or an array has ended, in whatever way."""
     return work.ended if isinstance(work, Array) else not work.expected_to_run
+
+
+def has_succeeded(work: Chained) -> bool:
+    """Say whether all of a deployment or an array has completed."""
+    return (
+        work.state == ArrayState.COMPLETED if isinstance(work, Array) else work.outcome == Outcome.COMPLETED
+    )
 
 
 def demand_possible(owner: Identity, wait: Wait, before: Chained) -> None:
@@ -117,13 +125,14 @@ def demand_possible(owner: Identity, wait: Wait, before: Chained) -> None:
         if isinstance(before, Deployment) and not before.only_tasks:
             raise never(f"{wait.name} has a service, which never succeeds", "--after-end waits for any end")
         return
-    end = before.state if isinstance(before, Array) else before.outcome
-    if end not in (ArrayState.COMPLETED, Outcome.COMPLETED):
+    if not has_succeeded(before):
+        end = before.state if isinstance(before, Array) else before.outcome
         how = "has failed" if end == Outcome.FAILED else "was stopped"
         raise never(f"{wait.name} {how}", "run that again first; --after-end waits for any end")
 
 
-def _demand_results(wait: Wait, before: Chained) -> None:
+def require_declared_results(wait: Wait, before: Chained) -> None:
+    """Raise Refusal if the wait mounts results, and the predecessor declares none."""
     if wait.path and not any(spec.results for spec in ensemble_of(before.ensemble).allocations.values()):
         raise never(f"{wait.name} keeps no results", "submit that one with `results`, or name no path here")
 
@@ -133,32 +142,53 @@ def never(fact: str, hint: str = "") -> Refusal:
     return Refusal("never_met", fact, status=409, hint=hint)
 
 
-def with_results(ensemble: Ensemble, waits: Iterable[Wait]) -> Ensemble:
+def _add_result_mounts(ensemble: Ensemble, waits: Iterable[Wait]) -> Ensemble:
     """Return the ensemble in which each allocation mounts the results of the predecessors, read-only."""
     mounts = [File(path=wait.path, bundle=wait.bundle or SOME_DIGEST) for wait in waits if wait.path]
     specs = {name: _mounting(spec, mounts) for name, spec in ensemble.allocations.items()}
     return replace(ensemble, allocations=specs)
 
 
+def unmount_results(ensemble: Ensemble, waits: Iterable[Wait]) -> Ensemble:
+    """Return the ensemble without the results, present or earlier, that the site has mounted for these waits."""
+    mounts = {
+        (wait.path, bundle) for wait in waits for bundle in (wait.bundle, *wait.earlier_bundles) if bundle
+    }
+    specs = {}
+    for name, spec in ensemble.allocations.items():
+        files = tuple(file for file in spec.workload.files if (file.path, file.bundle) not in mounts)
+        specs[name] = replace(spec, workload=replace(spec.workload, files=files))
+    return replace(ensemble, allocations=specs)
+
+
+def mount_results(ensemble: Ensemble, waits: Sequence[Wait]) -> Ensemble:
+    """Return the ensemble with the present results. An allocation that mounts something else at their path keeps it."""
+    mounts = [File(path=wait.path, bundle=wait.bundle) for wait in waits if wait.bundle]
+    specs = {
+        name: _mounting(spec, [mount for mount in mounts if mount.path not in _mount_points(spec)])
+        for name, spec in unmount_results(ensemble, waits).allocations.items()
+    }
+    return replace(ensemble, allocations=specs)
+
+
 def with_results_again(deployment: Deployment, ensemble: Ensemble) -> Ensemble:
     """Return the next version of a deployment with the results that it has waited for, which its file does not name.
 
-    An allocation that mounts something at their path keeps that. Raise Refusal if needed results are gone.
+    Raise Refusal if needed results are gone.
     """
-    specs = dict(ensemble.allocations)
-    for wait in deployment.waits.exclude(bundle=""):
-        lacking = [name for name, spec in specs.items() if wait.path not in _mount_points(spec)]
-        if lacking and results_are_gone(deployment.owner, wait):
+    waits = list(deployment.waits.exclude(bundle=""))
+    if not waits:
+        return ensemble
+    mounting = mount_results(ensemble, waits)
+    needed = {bundle for spec in mounting.allocations.values() for bundle in spec.workload.bundles}
+    for wait in waits:
+        if wait.bundle in needed and results_are_gone(deployment.owner, wait):
             text = (
                 f"the results of {wait.name}, which {deployment.name} has at {wait.path}, are no longer kept"
             )
             hint = f"submit it anew: {DMS} deploy --replace --after {wait.name}:{wait.path}"
             raise Refusal("files_missing", text, status=409, hint=hint)
-        specs |= {
-            name: _mounting(specs[name], [File(path=wait.path, bundle=wait.bundle)]) for name in lacking
-        }
-    mounting = replace(ensemble, allocations=specs)
-    if specs != ensemble.allocations:
+    if mounting != ensemble:
         read_given(ensemble_document(mounting))  # not every executor can mount them
     return mounting
 

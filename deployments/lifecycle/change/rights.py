@@ -16,6 +16,7 @@ from capabilities.services import bound_to
 from deployments.lifecycle.change.rules.reach import Kind, Thing, images_of, open_to_all, reach_of, unclear
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Deployment
+from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.dataset.selectors import mountable_by
 from deployments.storage.files.services import demand_bundles, store_of, store_with
@@ -103,7 +104,8 @@ class Bounds:
         match thing.kind:
             case Kind.SECRET:
                 theirs = usable_by(self._author).found.get(thing.name)
-                shared = theirs is not None and theirs == usable_by(self._owner).found.get(thing.name)
+                usable = usable_by(self._owner, NameOwners.parse(self._deployment.name_owners))
+                shared = theirs is not None and theirs == usable.found.get(thing.name)
                 return shared and not bound_to(self._author)
             case Kind.VOLUME:
                 return self._new_volume(thing)

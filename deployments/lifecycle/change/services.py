@@ -30,7 +30,9 @@ from deployments.models import Deployment, Version
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.bids.services.predecessors import replaced_by
 from deployments.placement.quota.services import demand_in
+from deployments.references import resolve_name_owners
 from deployments.rules import states
+from deployments.rules.references import NameOwners
 from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.copies import names_adopted
 from deployments.spec.ensemble.model import Ensemble
@@ -58,6 +60,7 @@ class Change:
     volumes: list[Told]
     notices: list[str]
     parsed: Parsed | None
+    name_owners: NameOwners
     restores: int | None = None
 
 
@@ -83,10 +86,14 @@ def change_of(
     if guest:
         files_hand_over(deployment, author, ensemble)
     ensemble = with_results_again(deployment, ensemble)
-    config, notices = completed(owner, ensemble)
+    # A rollback, a hook and scaling bring no file, so nobody has written the names again.
+    name_owners = resolve_name_owners(
+        owner, ensemble, NameOwners.parse(deployment.name_owners), reapplied=parsed is not None and not guest
+    )
+    config, notices = completed(owner, ensemble, name_owners)
     if guest:
         config = Bounds(deployment, author).demand(ensemble, config)
-    refuse_unready(owner, deployment.orchestrator, config)
+    refuse_unready(owner, deployment.orchestrator, config, name_owners)
     refuse_second_writer(owner, deployment.name, config, but=[deployment.pk, *deployment.predecessors])
     refuse_leaving_volumes(deployment, config)
     known = {name for node in wanted.nodes for name in names_mounted(wanted, node)}
@@ -95,11 +102,11 @@ def change_of(
         for one in volumes_told(owner, config, deployment.name)
         if one.name not in known
     ]
-    made = revised(deployment, config, counts, recreate)
+    made = revised(deployment, config, counts, recreate, name_owners)
     found = with_files(owner, difference(wanted, made.ensemble, causes=made.causes))
     if found and deployment.update_id:
         found = with_unreached(found, _behind(deployment))
-    return Change(deployment, author, made.ensemble, source, found, volumes, notices, parsed)
+    return Change(deployment, author, made.ensemble, source, found, volumes, notices, parsed, name_owners)
 
 
 def _behind(deployment: Deployment) -> set[str]:
@@ -128,6 +135,9 @@ def change_apply(
         deployment = lock(change.deployment)
         if deployment.version_id != change.deployment.version_id:
             raise _conflict(deployment, change.deployment.version.number)
+        if change.name_owners.document() != change.deployment.name_owners:
+            deployment.name_owners = change.name_owners.document()
+            deployment.save(update_fields=["name_owners"])
         if not change.difference:
             if deployment.status in states.TERMINAL:
                 deployment_start(

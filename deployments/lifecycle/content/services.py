@@ -25,6 +25,7 @@ from deployments.lifecycle.content.files import Comparison
 from deployments.lifecycle.content.tags import Tags, built_again, follows_tag, has_tag, with_pin
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment, Version
+from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import Desired
 from deployments.rules.versions import IN_PLACE, content_of
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec
@@ -65,6 +66,7 @@ def revised(
     ensemble: Ensemble,
     counts: Counts = Counts.SECRETS,
     recreate: Collection[str] = (),
+    name_owners: NameOwners = NO_OWNERS,
 ) -> Revised:
     """Return the ensemble as the next version stores it. Raise Refusal if a registry does not tell.
 
@@ -73,7 +75,7 @@ def revised(
     versions = [deployment.version_id]
     if deployment.update_id is not None:  # the instances of that one may still run
         versions += deployment.updates.filter(pk=deployment.update_id).values_list("previous", flat=True)
-    revision = Revision(deployment, counts)
+    revision = Revision(deployment, counts, name_owners)
     wanted, *others = (revision.against(version, ensemble) for version in dict.fromkeys(versions))
     specs, causes = {}, {}
     for name, given in ensemble.allocations.items():
@@ -115,10 +117,14 @@ class Against:
 class Revision:
     """The making of one version."""
 
-    def __init__(self, deployment: Deployment, counts: Counts) -> None:
+    def __init__(self, deployment: Deployment, counts: Counts, name_owners: NameOwners) -> None:
         # A counter would not do: a version that is only tried has no number.
         self.token = _token()
-        self._deployment, self._counts = deployment, counts
+        self._deployment, self._counts, self._name_owners = deployment, counts, name_owners
+        stored = NameOwners.parse(deployment.name_owners).secrets
+        self._reassigned = {
+            name for name, owner in name_owners.secrets.items() if stored.get(name, owner) != owner
+        }
         self._files, self._tags = Comparison(deployment.owner), Tags(deployment.owner, self.token)
         self._living: dict[tuple[str, str], list[Allocation]] = {}
         self._machines = set()
@@ -181,8 +187,9 @@ class Revision:
         rows, causes = self._living.get((old.name, old.revision), []), []
         if self._counts in (Counts.SECRETS, Counts.TAGS):
             names = secrets_of(_with_login(spec, None)) & secrets_of(old)
-            changed = changed_for(self._deployment.owner, rows, names)
-            causes += [f"the secret {name} has a new value" for name in sorted(changed)]
+            changed = changed_for(self._deployment.owner, rows, names, self._name_owners)
+            causes += [f"the secret {name} has a new value" for name in sorted(changed - self._reassigned)]
+            causes += [f"the secret {name} has another owner" for name in sorted(names & self._reassigned)]
         if content_of(spec) != content_of(old):
             return Compared(spec, causes=causes)
         images = [Ran.parse(row.image) for row in rows if row.image]

@@ -18,6 +18,7 @@ from deployments.models import Deployment
 from deployments.placement.consent.rules import Machines
 from deployments.rules.names import name_of
 from deployments.selectors import deployment_get
+from deployments.storage.dataset.selectors import with_datasets
 from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -92,7 +93,8 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )
     machines = request.machines or machines_beside(deployment)
-    work = gate.Work(owner=call.invoker, node=call.node, ensemble=given.parsed.required(), machines=machines)
+    to_run = with_datasets(call.invoker, given.parsed.required(), given.name_owners)
+    work = gate.Work(owner=call.invoker, node=call.node, ensemble=to_run, machines=machines)
     gate.ask(work, agreed=request.agreed, queue=request.queue)
     project = deployment.name if deployment else name_of(ensemble)
     made = deployment_submit(

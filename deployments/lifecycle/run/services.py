@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
@@ -11,6 +13,7 @@ from deployments.models import Allocation, Deployment
 from deployments.placement.consent.rules import Machines
 from deployments.placement.consent.selectors import allowed_sites_of
 from deployments.remote.services.parts import environment_of
+from deployments.rules.references import NameOwners
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
@@ -38,9 +41,10 @@ def one_off_given(
     if deployment is not None and len({row.node_id for row in rows}) > 1:
         spec = with_environment(spec, environment_of(deployment))
     of = deployment.pk if deployment else ""
-    return read_given(
+    given = read_given(
         ensemble_document(one_off(ensemble, spec, command, of=of, peer=_peer(ensemble, spec, rows)))
     )
+    return replace(given, name_owners=NameOwners.parse(deployment.name_owners)) if deployment else given
 
 
 def machines_beside(deployment: Deployment | None) -> Machines:

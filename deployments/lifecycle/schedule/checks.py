@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
@@ -19,6 +19,7 @@ from deployments.models import Deployment, Schedule
 from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import limit_of, question_of
 from deployments.rules.outcomes import Outcome
+from deployments.rules.references import NameOwners
 from deployments.selectors import deployment_get
 from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.document import ensemble_of
@@ -43,9 +44,9 @@ class Work:
 
 def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:
     """Return what a run deploys now. A one-off follows the version that its deployment has at this moment."""
-    machines = Machines(schedule.machines)
+    machines, name_owners = Machines(schedule.machines), NameOwners.parse(schedule.name_owners)
     if not schedule.one_off:
-        return Work(Given(Parsed(ensemble_of(schedule.ensemble)), schedule.source), machines)
+        return Work(Given(Parsed(ensemble_of(schedule.ensemble)), schedule.source, name_owners), machines)
     asked, owner = OneOff.model_validate(schedule.one_off), schedule.owner
     beside = deployment_get(owner, f"{owner.did}/{asked.id}") if asked.id else None
     ensemble = (
@@ -58,6 +59,10 @@ def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:
     if needs and beside is not None:
         demand_awake(beside, f"the schedule {schedule.name}")
     given = one_off_given(owner, beside, ensemble, asked.service, command, dependencies=needs)
+    if schedule.ensemble:
+        given = replace(given, name_owners=given.name_owners | name_owners)
+    else:  # it follows the deployment's version, and so what the names mean there
+        given = replace(given, name_owners=name_owners | given.name_owners)
     return Work(given, machines if machines is Machines.OWN or beside is None else machines_beside(beside))
 
 

@@ -20,10 +20,12 @@ from deployments.lifecycle.schedule.services import own_called, times_put, timin
 from deployments.models import Schedule
 from deployments.placement.consent.rules import Machines
 from deployments.placement.price.services import AGREE, question_of
+from deployments.references import resolve_name_owners
 from deployments.rules.names import NAME_MAX, name_checked, name_of
 from deployments.selectors import deployment_get
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from deployments.spec.ensemble.model import Ensemble, Timing
+from deployments.storage.dataset.selectors import with_datasets
 from deployments.submit import deadline_seconds, queue_seconds, refuse_unready
 from node.capability.rules.money import ABOVE_LIMIT
 from node.models import Node
@@ -62,13 +64,18 @@ def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: 
         deadline_s=asked.deadline_s and deadline_seconds(asked.deadline_s),
         queue_s=asked.queue_s and queue_seconds(asked.queue_s),
         one_off=one_off.wire() if one_off else {},
+        name_owners=old.name_owners if old else None,
         source=text,
         ensemble=ensemble_document(replace(ensemble, timing=Timing())) if text else {},
     )
     times_put(schedule, timing, now)
     work = checks.work_of(schedule, dependencies=False)
     runs = work.given.parsed.required()
-    refuse_unready(owner, node, completed(owner, runs)[0])
+    name_owners = resolve_name_owners(owner, runs, work.given.name_owners, reapplied=old is not None)
+    schedule.name_owners = name_owners.document()
+    work = replace(work, given=replace(work.given, name_owners=name_owners))
+    runs = with_datasets(owner, runs, name_owners)
+    refuse_unready(owner, node, completed(owner, runs, name_owners)[0], name_owners)
     if not asked.dry_run:
         run = gate.Work(
             owner=owner, node=node, ensemble=runs, name=name, machines=work.machines, team=schedule.team

@@ -9,7 +9,7 @@ from django.db.models import F, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
 from capabilities.models import Identity
-from capabilities.people.naming import called
+from capabilities.people.naming import called, require_unique
 from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -44,11 +44,12 @@ def schedules_listed_for(identity: Identity) -> QuerySet[Schedule]:
 def schedule_get(identity: Identity, key: str, to: str) -> Schedule:
     """Return a schedule by id, name, `owner/name` or the id of its service; raise Refusal if `to` is not allowed."""
     rows = schedules_visible_to(identity)
-    # Several deployments with hours may have one name.
-    found = (
-        rows.filter(Q(pk=key) | Q(service=key)).first()
-        or called(rows, identity, key, what="schedules").order_by("created_at").last()
-    )
+    found = rows.filter(Q(pk=key) | Q(service=key)).first()
+    if found is None:
+        # Several deployments with hours may have one name. Those that have ended count last.
+        named = called(rows, identity, key, what="schedules").order_by("created_at")
+        active = named.filter(pk__in=schedules_listed_for(identity).values("pk"))
+        found = require_unique(active, key, what="schedules", spell=lambda row: row.pk) or named.last()
     if found is None:
         refusal = not_found("schedule", key[:80])
         refusal.hint = f"give its name, OWNER/NAME or its id; {DMS} schedule list lists them"

@@ -27,7 +27,7 @@ from deployments.spec.ensemble.model import IfRunning, Timing
 # The columns that a new ensemble brings. The others belong to the clock, or to a pause.
 SET = (
     *("team", "machines", "deadline_s", "queue_s", "agreed_limit", "agreed_price"),
-    *("one_off", "source", "ensemble"),
+    *("one_off", "source", "ensemble", "name_owners"),
 )
 
 

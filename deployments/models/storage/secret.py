@@ -7,6 +7,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity, Team
+from capabilities.people.naming import make_owner_key
 from deployments.models.allocation import Allocation
 
 
@@ -43,6 +44,11 @@ class Secret(Recorded):
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def owner_key(self) -> str:
+        """Its person or team, as work stores that beside the name."""
+        return make_owner_key(self.team or self.owner)
 
     @property
     def full_name(self) -> str:

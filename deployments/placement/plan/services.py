@@ -305,7 +305,8 @@ def plan(
     `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config, _ = bound_runtime(owner, volumes_adopted(owner, with_datasets(owner, given.parsed.required())))
+    config = with_datasets(owner, given.parsed.required(), given.name_owners)
+    config, _ = bound_runtime(owner, volumes_adopted(owner, config))
     config = with_copies(config)
     called, demand = name_of(config, name), bidding.demand_of(config)
     before = list(namesakes(owner, called).values_list("pk", flat=True)) if replace_same else []

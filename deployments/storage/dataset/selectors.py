@@ -10,12 +10,13 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.people.naming import called
+from capabilities.people.naming import called, describe_owner, make_owner_key
 from capabilities.people.services import team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.models import Allocation, Dataset, DatasetCopy, DatasetVersion
+from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import File
@@ -50,11 +51,23 @@ def versions_visible_to(identity: Identity) -> QuerySet[DatasetVersion]:
     return rows.order_by("dataset__name", "dataset", "-number")
 
 
-def dataset_get(rows: QuerySet[Dataset], identity: Identity, name: str) -> Dataset:
-    """Return the one of these datasets that `NAME` or `OWNER/NAME` means."""
-    if (found := called(rows, identity, name, what="datasets").first()) is None:
+def dataset_get(rows: QuerySet[Dataset], identity: Identity, name: str, stored_owner: str = "") -> Dataset:
+    """Return the one of these datasets that `NAME` or `OWNER/NAME` means. A withdrawn own one still has its name."""
+    if not stored_owner and identity.datasets.filter(name=name).exists():
+        stored_owner = make_owner_key(identity)
+    if dataset := called(rows, identity, name, what="datasets", stored_owner=stored_owner).first():
+        return dataset
+    if not stored_owner or "/" in name:
         raise _unavailable(name)
-    return found
+    refusal = _unavailable(f"{describe_owner(stored_owner)}/{name}")
+    refusal.hint += "; write OWNER/NAME for that of somebody else"
+    raise refusal
+
+
+def get_mountable_dataset(owner: Identity, name: str, stored_owner: str = "") -> Dataset:
+    """Return the dataset that a name in the owner's ensemble means. Raise Refusal unless a version of it is ready."""
+    ready = Dataset.objects.filter(pk__in=_ready_for(owner).values("dataset"))
+    return dataset_get(ready, owner, name, stored_owner)
 
 
 def _unavailable(name: str) -> Refusal:
@@ -73,24 +86,23 @@ def mounts_in(specs: Iterable[AllocationSpec]) -> Iterator[File]:
     return (file for spec in specs for file in spec.workload.datasets)
 
 
-def _digest_of(owner: Identity, file: File) -> str:
+def _digest_of(owner: Identity, file: File, name_owners: NameOwners = NO_OWNERS) -> str:
     """Return the digest that a mount has, or that its name means now."""
     if file.digest or not file.dataset:
         return file.digest
     name, _, number = file.dataset.partition("@")
-    ready = _ready_for(owner)
-    dataset = dataset_get(Dataset.objects.filter(pk__in=ready.values("dataset")), owner, name)
-    versions = ready.filter(Q(number=number) if number else Q(), dataset=dataset)
+    dataset = get_mountable_dataset(owner, name, name_owners.datasets.get(name, ""))
+    versions = _ready_for(owner).filter(Q(number=number) if number else Q(), dataset=dataset)
     if (version := versions.order_by("-number").first()) is None:
         raise _unavailable(file.dataset)
     return version.digest
 
 
-def with_datasets(owner: Identity, ensemble: Ensemble) -> Ensemble:
+def with_datasets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners) -> Ensemble:
     """Return the ensemble with the digest of each dataset, so that it keeps these versions."""
 
     def pinned(spec: AllocationSpec) -> AllocationSpec:
-        files = (replace(file, digest=_digest_of(owner, file)) for file in spec.workload.files)
+        files = (replace(file, digest=_digest_of(owner, file, name_owners)) for file in spec.workload.files)
         return replace(spec, workload=replace(spec.workload, files=tuple(files)))
 
     if not any(mounts_in(ensemble.allocations.values())):

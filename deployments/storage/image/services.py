@@ -9,12 +9,13 @@ from django.db import IntegrityError, transaction
 from django.db.models import Sum
 
 from capabilities.models import Identity
-from capabilities.people.naming import called
+from capabilities.people.naming import called, describe_owner
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.supplies import Supply
 from capabilities.services import sees_all
 from deployments.models import VmImage
+from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.workload.files import File
 from deployments.spec.ensemble.workload.machine import PLACE, disk_place
@@ -66,7 +67,7 @@ def demand_disk_room(row: VmImage, size_bytes: int) -> None:
 
 def image_delete(identity: Identity, name: str) -> VmImage:
     """Delete an image's name. Raise Refusal if somebody else has added it. Virtual machines that use it stay."""
-    row = _image(identity, name)
+    row = find_disk_image(identity, name)
     if row is None:
         raise not_found("image", name)
     if row.owner_id != identity.pk and not sees_all(identity):
@@ -80,27 +81,39 @@ def image_delete(identity: Identity, name: str) -> VmImage:
     return row
 
 
-def _image(identity: Identity, name: str) -> VmImage | None:
-    return called(VmImage.objects.all(), identity, name, what="disk images").first()
+def find_disk_image(identity: Identity, name: str, stored_owner: str = "") -> VmImage | None:
+    """Return the image that `NAME` or `OWNER/NAME` means. Raise Refusal if that is ambiguous."""
+    return called(
+        VmImage.objects.all(), identity, name, what="disk images", stored_owner=stored_owner
+    ).first()
 
 
-def with_images(owner: Identity, ensemble: Ensemble) -> Ensemble:
+def list_disk_image_names(ensemble: Ensemble) -> set[str]:
+    """Return the images that an ensemble gives by name instead of by path."""
+    images: set[str] = set()
+    for spec in ensemble.allocations.values():
+        if spec.executor == VM:
+            images |= {spec.workload.image, *(disk.image for disk in spec.workload.disks)}
+    return {image for image in images if image and not image.startswith("/")}
+
+
+def with_images(owner: Identity, ensemble: Ensemble, name_owners: NameOwners) -> Ensemble:
     """Return the ensemble with the files of the images that it names. Raise Refusal if one is unknown."""
     allocations = dict(ensemble.allocations)
     for key, spec in ensemble.allocations.items():
         if spec.executor == VM:
-            workload = _with_files(owner, spec.workload, f"allocations.{key}.execution")
+            workload = _with_files(owner, spec.workload, f"allocations.{key}.execution", name_owners)
             allocations[key] = replace(spec, workload=workload)
     return replace(ensemble, allocations=allocations)
 
 
-def _with_files(owner: Identity, workload: Workload, path: str) -> Workload:
+def _with_files(owner: Identity, workload: Workload, path: str, name_owners: NameOwners) -> Workload:
     files = list(workload.files)
 
     def placed(image: str, place: str, path: str) -> str:
         if not image or image.startswith("/"):
             return image
-        files.append(_file(owner, image, place, path))
+        files.append(_file(owner, image, place, path, name_owners.disk_images.get(image, "")))
         return place
 
     image = placed(workload.image, f"{PLACE}/image", path)
@@ -111,13 +124,14 @@ def _with_files(owner: Identity, workload: Workload, path: str) -> Workload:
     return replace(workload, image=image, disks=disks, files=tuple(files))
 
 
-def _file(owner: Identity, name: str, place: str, path: str) -> File:
+def _file(owner: Identity, name: str, place: str, path: str, stored_owner: str) -> File:
     """Return the file of a named image, as a member of `files`. Raise Refusal if there is none."""
-    row = _image(owner, name)
+    row = find_disk_image(owner, name, stored_owner)
     if row is None:
+        whose = f" of {describe_owner(stored_owner)}" if stored_owner else ""
         raise Refusal(
             "image_missing",
-            f"{path}.image: this site has no image {name}",
+            f"{path}.image: this site has no image {name}{whose}",
             status=409,
             hint=f"{DMS} vm image list shows them; to upload the file beside the ensemble, "
             f"write `${{folder:{name}}}`",

@@ -10,6 +10,7 @@ from capabilities.key import custody
 from capabilities.models import Identity
 from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, AllocationSecrets, Update
+from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.secrets import secrets_of
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.secret.services import Values, sealed_values, values_in, values_of
@@ -18,12 +19,17 @@ from deployments.storage.secret.services import Values, sealed_values, values_in
 def values_to_start(instance: Allocation) -> Values:
     """Return the secrets with which an instance starts, and remember them. Raise Refusal if one is missing."""
     names = secrets_of(instance.declared)
-    return _noted(instance, _before_update(instance, names) or values_of(instance.owner, names))
+    return _noted(instance, _before_update(instance, names) or _read_present_values(instance))
 
 
 def values_renew(instance: Allocation) -> None:
     """Let the next start of an instance have the present values, also during an update."""
-    _noted(instance, values_of(instance.owner, secrets_of(instance.declared)))
+    _noted(instance, _read_present_values(instance))
+
+
+def _read_present_values(instance: Allocation) -> Values:
+    name_owners = NameOwners.parse(instance.deployment.name_owners)
+    return values_of(instance.owner, secrets_of(instance.declared), name_owners)
 
 
 def _noted(instance: Allocation, values: Values) -> Values:
@@ -56,14 +62,16 @@ def _given(key: str, names: Collection[str]) -> Values | None:
     return {name: known[name] for name in names} if known.keys() >= set(names) else None
 
 
-def changed_for(owner: Identity, instances: Iterable[Allocation], names: Collection[str]) -> set[str]:
+def changed_for(
+    owner: Identity, instances: Iterable[Allocation], names: Collection[str], name_owners: NameOwners
+) -> set[str]:
     """Return those secrets whose value is not the one that these instances have."""
     found: set[str] = set()
-    now = values_of(owner, names) if names else {}
+    now = values_of(owner, names, name_owners) if names else {}
     for row in instances if names else ():
         if had := _given(row.pk, names):
             found |= {name for name in names if had[name].data != now[name].data}
         elif row.started_at is not None:
-            known = usable_by(owner).found
+            known = usable_by(owner, name_owners).found
             found |= {name for name in names if known[name].changed_at > row.started_at}
     return found

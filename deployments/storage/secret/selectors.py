@@ -8,11 +8,13 @@ from dataclasses import dataclass, field
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, TeamMembership
+from capabilities.people.naming import pick_meant
 from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from capabilities.token.rules.chains import covered
 from deployments.models import Secret
+from deployments.rules.references import NO_OWNERS, NameOwners
 
 NEW = "/dms/node/deployment/new"
 
@@ -37,28 +39,32 @@ class Usable:
     """The secrets that the deployments of one person may use, by each name that finds them.
 
     A person's own secret comes before one of a team with the same name. `unclear` has the full names of those that
-    several teams have under one name.
+    several teams have under one name. `former_owners` has the stored owners of names that only others have by now.
     """
 
     found: dict[str, Secret] = field(default_factory=dict)
     unclear: dict[str, list[str]] = field(default_factory=dict)
+    former_owners: dict[str, str] = field(default_factory=dict)
 
 
-def usable_by(owner: Identity) -> Usable:
-    """Return the secrets of a person, and of the teams in which their role includes new deployments."""
+def usable_by(owner: Identity, name_owners: NameOwners = NO_OWNERS) -> Usable:
+    """Return the secrets of a person, and of the teams in which their role includes new deployments.
+
+    A name in `name_owners` finds only the secret of that owner.
+    """
     rows = TeamMembership.objects.filter(identity=owner).select_related("role")
     teams = [row.team_id for row in rows if covered(tuple(row.role.capabilities), [NEW])]
-    known = Secret.objects.filter(Q(owner=owner) | Q(team__in=teams)).select_related("team__organisation")
-    usable, shared = Usable(), defaultdict[str, list[Secret]](list)
-    for row in known.defer("sealed"):
-        usable.found[row.full_name] = row
-        if row.team_id:
-            shared[row.name].append(row)
-    for name, several in shared.items():
-        if name in usable.found:
-            continue
-        if len(several) == 1:
-            usable.found[name] = several[0]
-        else:
-            usable.unclear[name] = sorted(row.full_name for row in several)
+    known = Secret.objects.filter(Q(owner=owner) | Q(team__in=teams))
+    by_name = defaultdict[str, dict[str, Secret]](dict)
+    for secret in known.select_related("owner", "team__organisation").defer("sealed"):
+        by_name[secret.name][secret.owner_key] = by_name[secret.full_name][secret.owner_key] = secret
+    usable = Usable()
+    for name, by_owner in by_name.items():
+        match pick_meant(by_owner, owner, name_owners.secrets.get(name, "")):
+            case []:
+                usable.former_owners[name] = name_owners.secrets[name]
+            case [secret]:
+                usable.found[name] = secret
+            case several:
+                usable.unclear[name] = sorted(secret.full_name for secret in several)
     return usable

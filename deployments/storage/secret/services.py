@@ -17,11 +17,13 @@ from capabilities.key import custody
 from capabilities.key.rules.keys import KeyFault, PublicKey
 from capabilities.key.rules.sealing import open_sealed, seal_for
 from capabilities.models import Identity, Team
+from capabilities.people.naming import describe_owner
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import bound_to
 from deployments.models import Allocation, AllocationSecrets, Secret
+from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.problems import suggest
 from deployments.spec.ensemble.secrets import (
@@ -99,9 +101,11 @@ def _invalid(member: str, text: str, hint: str) -> Refusal:
     return Refusal("invalid_request", text, status=422, hint=hint, reasons=(reason,))
 
 
-def values_of(owner: Identity, names: Collection[str]) -> dict[str, Value]:
+def values_of(
+    owner: Identity, names: Collection[str], name_owners: NameOwners = NO_OWNERS
+) -> dict[str, Value]:
     """Return the values of these secrets for a deployment of `owner`. Raise Refusal if one is missing."""
-    usable = usable_by(owner)
+    usable = usable_by(owner, name_owners)
     missing = [_missing(name, usable, "") for name in sorted(names) if name not in usable.found]
     if missing:
         raise Refusal(
@@ -120,6 +124,11 @@ def _missing(name: str, usable: Usable, path: str) -> Reason:
     if name in usable.unclear:
         several = " or ".join(f"${{secret:{one}}}" for one in usable.unclear[name])
         return Reason("secret", f"several of your teams have a secret {name}", path, hint=f"write {several}")
+    if name in usable.former_owners:
+        text = f"the secret {name} of {describe_owner(usable.former_owners[name])} is no longer available"
+        return Reason(
+            "secret", text, path, hint=f"set it again; {DMS} apply takes the one that has this name now"
+        )
     team, _, last = name.rpartition("/")
     command = f"{DMS} secret set {last[:100]}" + (f" --team {team}" if team else "")
     near = suggest(name, usable.found) if usable.found else ""
@@ -181,9 +190,11 @@ def with_git_login(person: Identity, repository: Repository) -> Repository:
     return replace(repository, login=values_of(person, [name])[name].data.strip()) if name else repository
 
 
-def secrets_missing(owner: Identity, named: Mapping[str, Collection[str]]) -> list[Reason]:
+def secrets_missing(
+    owner: Identity, named: Mapping[str, Collection[str]], name_owners: NameOwners = NO_OWNERS
+) -> list[Reason]:
     """Return a reason for each secret that deployments of `owner` do not find. `named` has the names by their path."""
-    usable = usable_by(owner)
+    usable = usable_by(owner, name_owners)
     return [
         _missing(name, usable, path)
         for path, names in named.items()
@@ -192,12 +203,13 @@ def secrets_missing(owner: Identity, named: Mapping[str, Collection[str]]) -> li
     ]
 
 
-def demand_secrets(owner: Identity, ensemble: Ensemble) -> None:
+def demand_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS) -> None:
     """Raise Refusal if the ensemble names secrets that are missing, or that do not fit their place."""
     used = {name: secrets_of(spec) for name, spec in ensemble.allocations.items()}
     if not any(used.values()):
         return
-    if lacking := secrets_missing(owner, {f"allocations.{name}": names for name, names in used.items()}):
+    by_path = {f"allocations.{name}": names for name, names in used.items()}
+    if lacking := secrets_missing(owner, by_path, name_owners):
         raise Refusal(
             "secrets_missing",
             f"{lacking[0].path}: {lacking[0].message}",
@@ -206,7 +218,7 @@ def demand_secrets(owner: Identity, ensemble: Ensemble) -> None:
             reasons=tuple(lacking),
         )
     for allocation, names in used.items():
-        values = values_of(owner, [name for name in names if not is_generated(name)])
+        values = values_of(owner, [name for name in names if not is_generated(name)], name_owners)
         for name in texts_in(ensemble.allocations[allocation].workload) & values.keys():
             text_of(name, values[name].data)
         size = sum(len(value.data) for value in values.values())

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from django.db.models import Q
-
 from capabilities.people.naming import called
 from capabilities.people.services import identity_named
 from capabilities.rules.product import DMS
@@ -44,7 +42,7 @@ from node.actors.registry import Call, behavior
 from node.machine.rules.instances import public_id
 from node.models import Node, Volume
 from node.peers.services.remote_nodes import machine_named
-from node.selectors import node_named
+from node.selectors import find_node, node_named
 
 SHOWN = 10
 
@@ -179,7 +177,8 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
 
 def _node(text: str) -> Node:
     """Return the node with this name or id, which may be one of another site."""
-    return Node.known.exclude(site="").filter(Q(name=text) | Q(peer_id=text)).first() or node_named(text)
+    node = find_node(Node.known.all(), text)
+    return node if node and node.site else node_named(text)
 
 
 def volume_meant(call: Call, request: VolumeInfoRequest) -> Volume:

@@ -6,6 +6,7 @@ import json
 import secrets
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -136,7 +137,12 @@ def destination(session: Session, text: str) -> Handle:
     if text.startswith(("http://", "https://")):
         return _at(text)
     if not text.startswith(("{", "did:")) and "@" not in text:
+        with suppress(ValueError):  # an id comes first: a site can give itself any name
+            return Handle.of_peer_id(text)
         named = session.get("/peers/", name=text)["items"]
+        if len(named) > 1:
+            detail = f"several known sites are called {text}: {', '.join(str(site['did']) for site in named)}"
+            raise Refusal("ambiguous_name", detail, status=409, hint="give the DID")
         if named:
             return Handle.of_did(str(named[0]["did"]))
     if text.startswith("{"):

@@ -13,6 +13,7 @@ from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 from node.cap.ways import WaysLeft, ways_past_block
 from node.models import Outgoing, Peer
+from node.peers.selectors.names import find_site
 from node.peers.services import outgoing, peers
 
 
@@ -79,18 +80,10 @@ class Done(Message):
 
 def known(name: str) -> Peer:
     """Return the known site with this DID or name; Refusal when there is none, or several."""
-    found = list(Peer.objects.filter(did=name)[:1]) or list(
-        Peer.objects.filter(name=name).exclude(name="")[:2]
-    )
-    if len(found) == 1:
-        return found[0]
-    said = f"several known sites are called {name}" if found else f"no site {name[:200]!r} is known here"
-    raise Refusal(
-        "ambiguous_name" if found else "not_found",
-        said,
-        status=409 if found else 404,
-        hint=f"{DMS} peers list shows their DIDs",
-    )
+    if site := find_site(name):
+        return site
+    detail = f"no site {name[:200]!r} is known here"
+    raise Refusal("not_found", detail, status=404, hint=f"{DMS} peers list shows their DIDs")
 
 
 @behavior(

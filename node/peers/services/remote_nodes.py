@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from django.db import IntegrityError, transaction
-from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.key.rules.did import DidFault, key_of
@@ -15,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_peer
 from node.actors.rules.handle import Handle
 from node.models import Node, Peer
-from node.selectors import node_named
+from node.selectors import find_node, node_named
 
 
 def peer_keys(peer: Peer) -> dict[str, PublicKey]:
@@ -49,7 +48,7 @@ def machine_named(text: str) -> Node:
 
     A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
     """
-    if known := Node.known.exclude(site="").filter(Q(name=text) | Q(peer_id=text)).first():
+    if (known := find_node(Node.known.all(), text)) and known.site:
         return known
     try:
         return node_named(text)

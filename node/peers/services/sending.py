@@ -30,6 +30,7 @@ from node.peers.exclusions import check_not_blocked, check_not_ended
 from node.peers.rules.addresses import address_check, pinned
 from node.peers.rules.delivery import Carried, RefusedThere, Unreachable
 from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
+from node.peers.selectors.names import find_site
 from node.peers.services.host import host_await, host_up
 from node.peers.services.parallel import at_once
 from node.peers.services.peers import peer_answered, peer_failed, peer_seen
@@ -88,7 +89,6 @@ def destination(text: str) -> Destination:
         return _at(text)
     if is_multiaddr(text):
         return _at_multiaddr(text)
-    peer = None
     try:
         if text.startswith("{"):
             handle = Handle.parse(json.loads(text))
@@ -97,8 +97,7 @@ def destination(text: str) -> Destination:
         elif text.startswith("did:"):
             handle = Handle.of_did(text)
         else:
-            peer = _named(text)
-            handle = Handle.of_did(peer.did) if peer else Handle.of_peer_id(text)
+            handle = _resolve_id_or_name(text)
     except (DidFault, KeyFault, HandleFault, ValueError) as fault:
         raise Refusal(
             "bad_destination",
@@ -107,7 +106,7 @@ def destination(text: str) -> Destination:
         ) from None
     if handle.public_key == local_actor().handle.public_key:
         return Destination(handle, ("local",))
-    peer = peer or Peer.objects.filter(did=handle.did).first()
+    peer = Peer.objects.filter(did=handle.did).first()
     check_not_ended(handle.did)
     if peer is None:
         if host_up():
@@ -117,17 +116,14 @@ def destination(text: str) -> Destination:
     return of_peer(peer, handle)
 
 
-def _named(name: str) -> Peer | None:
-    """Return the known site with this name; Refusal when several have it."""
-    found = list(Peer.objects.filter(name=name).order_by("pk")[:2]) if name else []
-    if len(found) > 1:
-        raise Refusal(
-            "ambiguous_name",
-            f"several known sites are called {name}",
-            status=409,
-            hint=f"name the DID: {DMS} peers list",
-        )
-    return found[0] if found else None
+def _resolve_id_or_name(text: str) -> Handle:
+    """Return the handle for a peer id or a site's name. The id comes first: a site can give itself any name."""
+    try:
+        return Handle.of_peer_id(text)
+    except ValueError:
+        if site := find_site(text):
+            return Handle.of_did(site.did)
+        raise
 
 
 def of_peer(peer: Peer, handle: Handle | None = None) -> Destination:

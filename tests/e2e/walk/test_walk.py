@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.walk import namesakes
 from tests.e2e.walk.sites import two_sites
 from tests.e2e.walk.steps import STEPS, Step
 from tests.e2e.walk.walker import Walker
@@ -53,3 +54,11 @@ def test_a_short_walk_keeps_the_three_rules(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("seed", "steps"), WALKS, ids=range(len(WALKS)))
 def test_a_long_walk_keeps_the_three_rules(tmp_path: Path, seed: int, steps: int) -> None:
     walk(tmp_path, seed, steps)
+
+
+def test_a_job_reads_only_data_of_the_owner_that_was_meant(tmp_path: Path) -> None:
+    with two_sites(tmp_path) as sites:
+        walker = Walker(sites, 0)
+        for take in (namesakes.schedule_with_equal_dataset_names, namesakes.chain_with_equal_job_names):
+            take(walker, walker.people[0])
+            walker.check()

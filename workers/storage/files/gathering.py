@@ -6,6 +6,7 @@ import os
 import posixpath
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from django.conf import settings
 
@@ -13,28 +14,26 @@ from capabilities.models import Identity
 from deployments.lifecycle.chain.waits import never
 from deployments.models import Allocation
 from deployments.spec.formats.archives import Broken, part, stored
+from deployments.spec.formats.results import Left, lost
 from deployments.storage.files.services import results_left
 from node.workers.stopping import leave_if_stopping
 from workers.storage.files.packing import Packing
 from workers.storage.files.results import results_of
 from workers.storage.files.store import Store
+from workers.streams.log.storage import attempt_folder
 
 
 def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
     """Store each result below its folder, under the path that its ensemble gives it. Return the bundle's digest.
 
-    Raise Refusal if an allocation has succeeded, and its results are not whole here.
+    Raise Refusal if the site lacks some of what an allocation has left.
     """
     packing = Packing(Store.of(settings.DMS_HOME.root, owner.did), lambda size: leave_if_stopping())
     for folder, allocation in sources:
         if not allocation.declared.results:
             continue
-        left, archive, called = results_left(allocation), results_of(allocation), allocation.deployment.name
-        wrote_none = bool(left.places) and not any(left.places)
-        lost = archive is None and not wrote_none
-        if allocation.status == Allocation.Status.COMPLETED and (lost or left.held):
-            why = "; ".join(left.left_out) or "they have not come, or are no longer kept"
-            raise never(f"this site does not have all results of {called}: {why}")
+        left, called = results_left(allocation), allocation.deployment.name
+        archive = _get_complete_archive(allocation, left)
         for declared, place in zip(allocation.declared.results, left.places, strict=False):
             if archive is None or not place:
                 continue
@@ -47,3 +46,19 @@ def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
     if packing.left_out:
         raise never(f"the results cannot be mounted: {packing.left_out[0]}")
     return packing.finish().digest
+
+
+def _get_complete_archive(allocation: Allocation, left: Left) -> Path | None:
+    """Return the results of the last attempt; None if it has left none. Raise Refusal if some are missing."""
+    archive = results_of(allocation)
+    if archive is not None and archive.parent != attempt_folder(allocation, allocation.attempt):
+        archive = None
+    if allocation.status == Allocation.Status.COMPLETED:
+        wrote_none = bool(left.places) and not any(left.places)
+        incomplete = bool(lost(left.left_out)) or (archive is None and not wrote_none)
+    else:  # it may have failed before it could write anything
+        incomplete = bool(left.held or (archive and any(left.places) and lost(left.left_out)))
+    if incomplete:
+        why = "; ".join(left.left_out) or "they have not come, or are no longer kept"
+        raise never(f"this site does not have all results of {allocation.deployment.name}: {why}")
+    return archive

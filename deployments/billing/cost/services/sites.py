@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from functools import cached_property
 
-from django.db.models import Q
-
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.models import Peer
-from node.peers.selectors.names import SiteNames
+from node.peers.selectors.names import SiteNames, find_site
 
 
 class Names(SiteNames):
@@ -26,11 +24,10 @@ class Names(SiteNames):
 
 def peer_named(text: str) -> Peer:
     """Return the known site with this name or DID. Raise Refusal."""
-    found = list(Peer.objects.filter(Q(did=text) | Q(name=text))[:2]) if text else []
-    if len(found) != 1:
-        detail = f"{'several sites are' if found else 'no other site is'} called {text!r}"
-        raise Refusal("not_found", detail, status=404, hint=f"give its DID, which {DMS} peers list shows")
-    return found[0]
+    if site := find_site(text):
+        return site
+    detail = f"no other site is called {text!r}"
+    raise Refusal("not_found", detail, status=404, hint=f"give its DID, which {DMS} peers list shows")
 
 
 def did_named(text: str) -> str:

@@ -1,0 +1,253 @@
+"""A dependent job gets the current, complete results of its predecessor, or the reason. The test plays the worker."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+from django.utils import timezone
+
+from deployments.lifecycle.array.feeding import array_feed
+from deployments.lifecycle.chain.releasing import waiter_follow
+from deployments.lifecycle.chain.selectors import waiters_due
+from deployments.models import Allocation, Array, Deployment
+from deployments.rules.states import UNFINISHED
+from deployments.spec.ensemble.workload.files import File
+from deployments.spec.formats.results import Left
+from deployments.storage.files.services import results_note
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.chain.test_afterwards import RESULTS, store, submit, web
+from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from workers.executors.docker.rules.container import files_archive
+from workers.storage.files.gathering import gather
+from workers.streams.log import storage
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["scene"]
+
+
+def make_job(image="job:1", **params):
+    return world.ensemble({"job": service(image, more={"results": ["/out"]}, **params) | {"type": "task"}})
+
+
+def advance(scene, key, gather=gather):
+    if key in waiters_due():
+        waiter_follow(key, lambda allocation: False, gather)
+    scene.key = key
+    scene.work()
+    return scene.row
+
+
+def finish(scene, key, content, *left_out):
+    """Let a job end, and store its results as its node would."""
+    allocation = advance(scene, key).allocations.get()
+    folder = storage.attempt_folder(allocation, allocation.attempt)
+    folder.mkdir(parents=True)
+    (folder / storage.RESULTS).write_bytes(files_archive([File(path="/out", content=content)]))
+    results_note(allocation, Left(len(content), ("/out",), left_out, sifted=True))
+    return key
+
+
+def prepare(scene, content, image="job:1"):
+    return finish(scene, submit(scene, "prepare", make_job(image)), content)
+
+
+def rerun(scene, key, content):
+    scene.ask("start", ID=key)
+    finish(scene, key, content)
+
+
+def read_input(scene, key):
+    """Let a dependent run, and return what it has found in its mount."""
+    deployment = advance(scene, key)
+    allocation = deployment.allocations.get()
+    assert allocation.desired == "run" and allocation.started_at, deployment.reason
+    [mount] = allocation.workload.files
+    return store(scene).file(mount.bundle, "out", 100).decode()
+
+
+def run_chain(scene, dependent=None):
+    first = prepare(scene, "old")
+    second = submit(scene, "train", dependent or make_job(), RESULTS)
+    assert read_input(scene, second) == "old"
+    return first, second
+
+
+def run_array(scene):
+    array = Array.objects.get()
+    waiter_follow(array.pk, lambda allocation: False, gather)
+    array_feed(array.pk, lambda allocation: False, timezone.now())
+    for task in Deployment.objects.filter(series=array.series, status__in=UNFINISHED):
+        finish(scene, task.pk, task.name)
+    array_feed(array.pk, lambda allocation: False, timezone.now())
+    return Array.objects.get()
+
+
+RESTARTS = {
+    "start": lambda scene: scene.ask("start", ID="train"),
+    "restart": lambda scene: scene.ask("/dms/node/allocation/restart", ID="train", All=True),
+    "same file": lambda scene: scene.ask("update", EnsembleID="train", Ensemble=make_job()),
+    "changed file": lambda scene: scene.ask("update", EnsembleID="train", Ensemble=make_job("job:2")),
+}
+
+
+@pytest.mark.parametrize("way", RESTARTS)
+def test_job_that_runs_again_gets_the_new_results(scene, way):
+    first, second = run_chain(scene)
+    rerun(scene, first, "new")
+    RESTARTS[way](scene)
+    assert read_input(scene, second) == "new"
+    prepare(scene, "of a namesake")
+    RESTARTS[way](scene)
+    assert read_input(scene, second) == "of a namesake"
+    scene.ask("update/rollback", ID=second, To=2)
+    assert read_input(scene, second) == "of a namesake"
+
+
+def test_job_waits_for_a_predecessor_that_runs_again_and_can_be_stopped_meanwhile(scene):
+    first, second = run_chain(scene)
+    scene.ask("start", ID=first)
+    scene.ask("start", ID=second)
+    assert advance(scene, second).reason == "it waits until prepare has succeeded"
+    scene.ask("shutdown", ID=second)
+    assert advance(scene, second).outcome == "cancelled"
+    scene.ask("start", ID=second)
+    finish(scene, first, "old")
+    assert read_input(scene, second) == "old"
+
+
+def test_job_does_not_run_on_old_results_after_a_failed_run(scene):
+    _, second = run_chain(scene)
+    prepare(scene, "half", "failing")
+    assert scene.refusal("start", ID=second).detail == "prepare has failed"
+
+
+def test_job_keeps_its_results_if_the_predecessor_is_deleted(scene):
+    prepare(scene, "older")
+    first, second = run_chain(scene)
+    scene.ask("delete", ID=first)
+    scene.ask("start", ID=second)
+    assert read_input(scene, second) == "old"
+
+
+def test_start_copies_results_again_that_the_site_has_dropped(scene):
+    _, second = run_chain(scene)
+    shutil.rmtree(store(scene).root)
+    scene.ask("start", ID=second)
+    assert read_input(scene, second) == "old"
+
+
+def test_id_does_not_pass_to_a_namesake(scene):
+    second = submit(scene, "train", make_job(), RESULTS | {"Name": prepare(scene, "meant")})
+    advance(scene, second)
+    prepare(scene, "other")
+    scene.ask("start", ID=second)
+    assert read_input(scene, second) == "meant"
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_only_a_correction_by_the_same_owner_lets_it_continue(scene, deleted):
+    first = submit(scene, "prepare", make_job("failing"))
+    second = submit(scene, "train", make_job(), RESULTS)
+    advance(scene, first)
+    assert advance(scene, second).reason == "it cannot start: prepare has failed"
+    if deleted:
+        scene.ask("delete", ID=first)
+    finish(scene, scene.ask("new", scene.bob, Name="prepare", Ensemble=make_job())["EnsembleID"], "of bob")
+    scene.row.sharings.create(identity=scene.alice, level="manage")
+    assert scene.refusal("start", ID=second).code == "never_met"
+    prepare(scene, "corrected")
+    scene.ask("start", ID=second)
+    assert read_input(scene, second) == "corrected"
+
+
+def test_waiting_job_follows_a_replaced_predecessor(scene):
+    first = submit(scene, "prepare", make_job())
+    second = submit(scene, "train", make_job(), RESULTS)
+    scene.ask("shutdown", ID=first)
+    advance(scene, first)
+    prepare(scene, "corrected")
+    assert read_input(scene, second) == "corrected"
+
+
+def test_restart_that_would_close_a_circle_is_refused(scene):
+    _, second = run_chain(scene)
+    submit(scene, "prepare", make_job(), {"Name": "train"})
+    assert scene.refusal("start", ID=second).code == "circle"
+
+
+def test_predecessor_runs_again_while_the_job_waits_for_another(scene):
+    first, slow = prepare(scene, "old"), submit(scene, "slow", make_job())
+    second = submit(scene, "train", make_job(), RESULTS, {"Name": "slow"})
+    advance(scene, second)
+    rerun(scene, first, "new")
+    advance(scene, slow)
+    assert read_input(scene, second) == "new"
+
+
+def test_predecessor_runs_again_during_the_copy(scene):
+    first = prepare(scene, "old")
+
+    def gather_slowly(owner, sources):
+        bundle = gather(owner, sources)
+        rerun(scene, first, "new")
+        return bundle
+
+    second = advance(scene, submit(scene, "train", make_job(), RESULTS), gather_slowly).pk
+    assert read_input(scene, second) == "new"
+
+
+def test_kept_container_is_not_replaced_for_new_results(scene):
+    first, second = run_chain(scene, make_job(keep_container=True))
+    rerun(scene, first, "new")
+    assert scene.refusal("start", ID=second).code == "results_outdated"
+    assert Allocation.objects.get(deployment=second).desired != "retire"
+
+
+def test_service_says_that_it_keeps_its_results(scene):
+    first, second = run_chain(scene, web())
+    scene.ask("shutdown", ID=second)
+    advance(scene, second)
+    rerun(scene, first, "new")
+    scene.ask("start", ID=second)
+    assert read_input(scene, second) == "old"
+    assert scene.row.events.filter(text__contains="earlier run of prepare").exists()
+
+
+def test_retried_tasks_get_the_new_results_and_done_tasks_stay_done(scene):
+    prepare(scene, "old")
+    scene.ask("array/new", Name="sweep", Ensemble=make_job(), Indices="0-1", After=[RESULTS])
+    run_array(scene).tasks.filter(index=1).update(state="failed")
+    failing = submit(scene, "prepare", make_job("failing"))
+    scene.ask("array/retry", ID="sweep")
+    advance(scene, failing)
+    assert run_array(scene).reason == "it cannot start: prepare has failed"
+    prepare(scene, "new")
+    scene.ask("array/retry", ID="sweep")
+    tasks = run_array(scene).tasks.order_by("index")
+    assert [read_input(scene, task.deployment_id) for task in tasks] == ["old", "new"]
+
+
+def test_array_with_a_deleted_task_has_incomplete_results(scene):
+    scene.ask("array/new", Name="prepare", Ensemble=make_job(), Indices="0-1")
+    run_array(scene).tasks.filter(index=1).update(deployment=None)
+    assert (
+        "task 1 of prepare is deleted" in advance(scene, submit(scene, "train", make_job(), RESULTS)).reason
+    )
+
+
+@pytest.mark.parametrize("image", ["job:1", "failing"])
+def test_truncated_results_fail_the_job(scene, image):
+    finish(
+        scene, submit(scene, "prepare", make_job(image)), "half", "the node no longer keeps what is missing"
+    )
+    second = submit(scene, "train", make_job(), RESULTS | {"AnyEnd": True})
+    assert "does not have all results of prepare" in advance(scene, second).reason
+
+
+def test_results_of_an_earlier_attempt_do_not_count(scene):
+    first = prepare(scene, "old")
+    scene.ask("start", ID=first)
+    advance(scene, first)
+    assert "does not have all results" in advance(scene, submit(scene, "train", make_job(), RESULTS)).reason

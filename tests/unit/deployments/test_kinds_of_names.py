@@ -1,0 +1,158 @@
+"""Every model with a name follows the one rule for names, or is listed here with the reason why it needs none."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+from django.apps import apps
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.services.sites import peer_named
+from deployments.lifecycle.array.selectors import array_get
+from deployments.lifecycle.chain.predecessors import get_predecessor
+from deployments.lifecycle.container.selectors import find as find_container
+from deployments.lifecycle.schedule.selectors import schedule_get
+from deployments.models import Array
+from deployments.selectors import deployment_get
+from deployments.storage.backup.selectors import snapshots_called
+from deployments.storage.dataset.selectors import get_mountable_dataset
+from deployments.storage.image.services import find_disk_image
+from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.volume.messages import VolumeInfoRequest
+from dmsweb.cli.common import signing
+from node.actors.registry import Call
+from node.models import Node, Peer, Snapshot, Volume
+from node.peers.behaviors.outgoing import known
+from node.peers.services import sending
+from node.peers.services.remote_nodes import machine_named
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["scene"]
+JOB = world.ensemble({"job": service() | {"type": "task"}})
+
+
+def add_deployment(scene, person, **fields):
+    ensemble = world.ensemble({"web": service()}, **fields)
+    scene.key = scene.ask("new", person, Name=NAME, Ensemble=ensemble)["EnsembleID"]
+    scene.work()
+
+
+def add_array(scene, person):
+    scene.ask("array/new", person, Name=NAME, Ensemble=JOB, Indices="0")
+
+
+def add_schedule(scene, person):
+    scene.ask("schedule/set", person, Name=NAME, Ensemble=JOB, When="0 3 * * *")
+
+
+def add_volume(scene, person):
+    Volume.objects.create(node=scene.node, owner=person, folder=person.name, name=NAME)
+
+
+def add_backup(scene, person):
+    Snapshot.objects.create(restic_id=person.name, owner=person, name=NAME)
+
+
+def add_predecessor(scene, person):
+    (add_array if person == scene.bob else add_deployment)(scene, person)
+
+
+def make_call(person):
+    return Call(invoker=person, node=Node.objects.get(), now=timezone.now())
+
+
+# For each kind: how a person gets one, and how a person looks it up.
+OWNED = {
+    "Allocation": (add_deployment, lambda person, key: find_container(make_call(person), key)),
+    "Array": (add_array, array_get),
+    "Dataset": (Datasets().add, get_mountable_dataset),
+    "Deployment": (add_deployment, deployment_get),
+    "Schedule": (add_schedule, lambda person, key: schedule_get(person, key, "")),
+    "Snapshot": (add_backup, lambda person, key: snapshots_called(person, key).get()),
+    "VmImage": (DiskImages().add, find_disk_image),
+    "Volume": (add_volume, lambda person, key: volume_meant(make_call(person), VolumeInfoRequest(name=key))),
+    "Wait": (add_predecessor, get_predecessor),
+}
+UNIQUE = ("Context", "Group", "Node", "Organisation", "Role", "WebAddress")
+OTHERS = {
+    "Teams own them, too. test_references.py holds them to the rule.": "Secret",
+    "It has no owner, and is tested below.": "Peer",
+    "A person is found by the name of their account, which is unique.": "Identity",
+    "It counts within its person, organisation, deployment or node.": "Channel Team SubnetClient ForeignContainer",
+    "The name is a label, and nobody finds it by that.": """
+        AllocationTombstone ApiToken Charge DeviceLogin PeriodicTask Permission PersonInvitation ServiceToken SocialApp
+        StoredFile Transfer
+    """,
+}
+
+
+def test_every_model_with_a_name_is_listed():
+    names = {
+        model.__name__: field
+        for model in apps.get_models()
+        for field in model._meta.fields
+        if field.name == "name"
+    }
+    assert sorted(names) == sorted([*OWNED, *UNIQUE, *" ".join(OTHERS.values()).split()])
+    assert all(names[model].unique for model in UNIQUE)
+
+
+@pytest.mark.parametrize("kind", OWNED)
+def test_name_means_ones_own_or_the_only_one(scene, kind):
+    add, find = OWNED[kind]
+    add(scene, scene.alice)
+    assert find(scene.root, NAME).owner == scene.alice
+    add(scene, scene.bob)
+    with pytest.raises(Refusal, match=f"are called {NAME}: alice/{NAME}, bob/{NAME}"):
+        find(scene.root, NAME)
+    add(scene, scene.root)
+    assert find(scene.root, NAME).owner == scene.root
+    assert find(scene.root, f"bob/{NAME}").owner == scene.bob
+    assert find(scene.root, f"{scene.alice.did}/{NAME}").owner == scene.alice
+
+
+def test_own_schedule_without_a_run_does_not_mean_somebody_elses_work(scene):
+    add_deployment(scene, scene.alice)
+    add_schedule(scene, scene.root)
+    with pytest.raises(Refusal) as caught:
+        get_predecessor(scene.root, NAME)
+    assert caught.value.code == "not_found"
+
+
+def test_hours_of_two_running_namesakes_are_ambiguous(scene):
+    for _ in range(2):
+        add_deployment(scene, scene.alice, hours="Mon-Fri 08:00-18:00")
+    assert scene.refusal("schedule/pause", ID=NAME).code == "ambiguous"
+
+
+def test_beginning_of_two_array_ids_is_ambiguous(scene):
+    for key in ("12345678a", "12345678b"):
+        Array.objects.create(id=key, owner=scene.alice, orchestrator=scene.node, total=1, ensemble={})
+    with pytest.raises(Refusal, match="12345678a, 12345678b"):
+        array_get(scene.alice, "12345678")
+
+
+def find_signing_destination(text):
+    session = SimpleNamespace(
+        get=lambda path, name: {"items": list(Peer.objects.filter(name=name).values("did"))}
+    )
+    return signing.destination(session, text)
+
+
+@pytest.mark.parametrize("find", [known, peer_named, sending.destination, find_signing_destination])
+def test_name_of_two_sites_is_ambiguous(scene, find):
+    for person in (scene.alice, scene.bob):
+        Peer.objects.create(did=person.did, name=NAME)
+    with pytest.raises(Refusal, match="several known sites"):
+        find(NAME)
+
+
+def test_name_of_a_lent_machine_does_not_hide_an_id(scene):
+    Node.objects.filter(pk=world.make_node().pk).update(site="did:key:other", name=scene.node.peer_id)
+    assert machine_named(scene.node.peer_id) == scene.node

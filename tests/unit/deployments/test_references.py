@@ -1,0 +1,261 @@
+"""Stored work keeps meaning the same owner's dataset, disk image and secret, whoever gets that name later."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import fields
+
+import pytest
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
+from django.utils import timezone
+
+from capabilities.models import Organisation, Team, TeamMembership
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.array.feeding import array_feed
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import (
+    Allocation,
+    Array,
+    Dataset,
+    Deployment,
+    Schedule,
+    ScheduleRun,
+    Secret,
+    Version,
+    VmImage,
+    Wait,
+)
+from deployments.rules.references import NameOwners
+from deployments.secret_users import users_of
+from deployments.storage.dataset.services import versions_withdraw
+from deployments.storage.secret.given import values_to_start
+from deployments.storage.secret.services import secret_set
+from dmsweb.accounts.roles import role_get
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.chain.test_afterwards import PREPARE, RESULTS, follow, submit
+from tests.unit.deployments.lifecycle.change.conftest import scene, service
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["scene"]
+NAME = "common"
+
+
+def make_content(person):
+    return hashlib.sha256(person.name.encode()).hexdigest()
+
+
+def get_workload(deployment):
+    [spec] = ensemble_in(deployment.version_id).allocations.values()
+    return spec.workload
+
+
+class Datasets:
+    allocation = service(files=[{"path": "/data", "dataset": NAME}])
+
+    def add(self, scene, person):
+        dataset = Dataset.objects.create(owner=person, name=NAME, for_site=True)
+        dataset.versions.create(number=1, state="ready", digest=make_content(person))
+        return dataset
+
+    def remove(self, dataset):
+        versions_withdraw(dataset, dataset.versions.all(), timezone.now())
+
+    def read(self, scene, deployment):
+        return get_workload(deployment).datasets[0].digest
+
+
+class DiskImages:
+    allocation = world.allocation(executor="vm", execution={"type": "vm", "image": NAME})
+
+    def add(self, scene, person):
+        checksum = f"sha256:{make_content(person)}"
+        return VmImage.objects.create(
+            owner=person, name=NAME, url="https://127.0.0.1/disk", checksum=checksum
+        )
+
+    def remove(self, image):
+        image.delete()
+
+    def read(self, scene, deployment):
+        return get_workload(deployment).files[0].checksum.removeprefix("sha256:")
+
+
+class Secrets:
+    allocation = service(environment=[f"KEY=${{secret:{NAME}}}"])
+
+    def add(self, scene, person):
+        """Others give alice a secret through a team that has their name."""
+        team = None
+        if person != scene.alice:
+            organisation, _ = Organisation.objects.get_or_create(name="lab")
+            team = Team.objects.create(organisation=organisation, name=person.name)
+            TeamMembership.objects.create(team=team, identity=scene.alice, role=role_get("deployer"))
+        return secret_set(
+            NAME, make_content(person).encode(), owner=None if team else person, team=team, by=person
+        )[0]
+
+    def remove(self, secret):
+        secret.delete()
+
+    def read(self, scene, deployment):
+        scene.key = deployment.pk
+        scene.work()
+        return values_to_start(Allocation.objects.get(deployment=deployment, current=True))[
+            NAME
+        ].data.decode()
+
+
+KINDS = {"datasets": Datasets(), "disk_images": DiskImages(), "secrets": Secrets()}
+DATASETS, SECRETS = KINDS["datasets"], KINDS["secrets"]
+
+
+@pytest.fixture(params=[field.name for field in fields(NameOwners)])
+def kind(request):
+    return KINDS[request.param]
+
+
+def make_job(kind):
+    return world.ensemble({"job": kind.allocation | {"type": "task"}})
+
+
+def set_schedule(scene, kind, name="later"):
+    scene.ask("schedule/set", Name=name, Ensemble=make_job(kind), When="0 3 * * *", Replace=True)
+
+
+def run_schedule(scene, name="later"):
+    """Return the deployment of a new run, if it has one, and the reason otherwise."""
+    scene.ask("schedule/run", ID=name)
+    run = ScheduleRun.objects.latest("pk")
+    return run.deployment, run.reason
+
+
+def submit_array(scene, kind):
+    scene.ask("array/new", Name="later", Ensemble=make_job(kind), Indices="0")
+
+
+def run_array(scene):
+    array_feed(Array.objects.get().pk, lambda allocation: False, timezone.now())
+    return Deployment.objects.first(), Array.objects.get().reason
+
+
+later_work = pytest.mark.parametrize(
+    ("store", "run"), [(set_schedule, run_schedule), (submit_array, run_array)]
+)
+
+
+@later_work
+@pytest.mark.parametrize("owner", ["alice", "bob"])
+def test_later_run_is_refused_when_only_a_namesake_is_left(scene, kind, store, run, owner):
+    meant = kind.add(scene, getattr(scene, owner))
+    store(scene, kind)
+    kind.add(scene, scene.root)
+    kind.remove(meant)
+    deployment, reason = run(scene)
+    assert deployment is None
+    assert NAME in reason
+
+
+@later_work
+@pytest.mark.parametrize("newcomer", ["alice", "root"])
+def test_later_run_ignores_a_new_namesake(scene, kind, store, run, newcomer):
+    kind.add(scene, scene.bob)
+    store(scene, kind)
+    kind.add(scene, getattr(scene, newcomer))
+    assert kind.read(scene, run(scene)[0]) == make_content(scene.bob)
+
+
+def test_ambiguous_name_is_refused_with_the_choices(scene, kind):
+    kind.add(scene, scene.bob)
+    kind.add(scene, scene.root)
+    message = scene.refusal("new", Ensemble=make_job(kind)).told
+    assert f"bob/{NAME}" in message and f"root/{NAME}" in message
+
+
+def test_applying_a_schedule_again_takes_the_persons_own(scene, kind):
+    kind.add(scene, scene.bob)
+    set_schedule(scene, kind)
+    kind.add(scene, scene.alice)
+    set_schedule(scene, kind)
+    assert kind.read(scene, run_schedule(scene)[0]) == make_content(scene.alice)
+
+
+@pytest.mark.parametrize("kind", ["datasets", "disk_images"], indirect=True)
+def test_apply_does_not_pass_to_another_person(scene, kind):
+    meant = kind.add(scene, scene.bob)
+    scene.run(make_job(kind))
+    set_schedule(scene, kind)
+    kind.add(scene, scene.root)
+    kind.remove(meant)
+    with pytest.raises(Refusal, match="bob"):
+        scene.apply(make_job(kind))
+    with pytest.raises(Refusal, match="bob"):
+        set_schedule(scene, kind)
+
+
+def test_start_and_one_off_keep_the_owner_of_a_secret_until_the_file_is_applied(scene):
+    own = SECRETS.add(scene, scene.alice)
+    scene.run(make_job(SECRETS))
+    SECRETS.add(scene, scene.bob)
+    own.delete()
+    assert "of alice" in scene.refusal("start", ID=scene.key).detail
+    assert "of alice" in scene.refusal("run", ID=scene.key, Service="job").detail
+    scene.apply(make_job(SECRETS))
+    assert SECRETS.read(scene, scene.row) == make_content(scene.bob)
+
+
+def test_plan_shows_another_owner_of_a_secret_with_the_same_value(scene):
+    SECRETS.add(scene, scene.bob)
+    scene.run(make_job(SECRETS))
+    scene.ask("secret/set", Name=NAME, Secret=SECRETS.read(scene, scene.row))
+    assert f"the secret {NAME} has another owner" in str(scene.plan(make_job(SECRETS))["Difference"])
+
+
+def test_work_counts_as_a_user_of_the_secret_that_it_meant(scene):
+    shared = SECRETS.add(scene, scene.bob)
+    set_schedule(scene, SECRETS)
+    own = SECRETS.add(scene, scene.alice)
+    assert users_of(Secret.objects.all()) == {shared.pk: [Schedule.objects.get()], own.pk: []}
+
+
+def test_operator_who_withdraws_twice_does_not_hit_a_namesake(scene):
+    DATASETS.add(scene, scene.root)
+    DATASETS.add(scene, scene.bob)
+    scene.ask("/dms/node/volume/dataset/withdraw", scene.root, Name=NAME)
+    assert scene.refusal("/dms/node/volume/dataset/withdraw", scene.root, Name=NAME).status == 404
+
+
+@pytest.mark.long
+@pytest.mark.django_db(transaction=True)
+def test_migration_finds_the_owners_that_were_meant(scene):
+    for name, kind in KINDS.items():
+        kind.add(scene, scene.bob)
+        set_schedule(scene, kind, name)
+        submit_array(scene, kind)
+    for name in ("datasets", "secrets"):
+        KINDS[name].read(scene, run_schedule(scene, name)[0])
+    DATASETS.add(scene, scene.root)
+    files = [{"path": "/key", "secret": f"lab/bob/{NAME}"}]
+    scene.run(world.ensemble({"web": service(files=files, more={"keys": [{"type": "ssh", "secret": NAME}]})}))
+    # root's own dataset is withdrawn before the upgrade, and bob's is the only one left.
+    scene.ask("schedule/set", scene.root, Name="orphan", Ensemble=make_job(DATASETS), When="0 3 * * *")
+    DATASETS.remove(scene.root.datasets.get())
+    follow(scene, submit(scene, "prepare", PREPARE))
+    follow(scene, submit(scene, "train", PREPARE, RESULTS))
+
+    def read_references():
+        return (
+            [dict(model.objects.values_list("pk", "name_owners")) for model in (Deployment, Schedule, Array)],
+            list(Wait.objects.values()),
+            dict(Version.objects.values_list("pk", "ensemble")),
+        )
+
+    expected = read_references()
+    assert not Schedule.objects.filter(name_owners__isnull=True).exists()
+    try:
+        MigrationExecutor(connection).migrate([("deployments", "0068_release_0_4")])
+    finally:
+        executor = MigrationExecutor(connection)
+        executor.migrate(executor.loader.graph.leaf_nodes())
+    assert read_references() == expected
