@@ -71,7 +71,7 @@ def test_a_waiter_that_was_stopped_waits_again_after_a_start(site):
     first = gated(site, "slow")
     second = submit(site, "patient", "true", "--after", "slow")
     shut_down(site, second)
-    site.cli("start", second)
+    assert "starting main" in site.cli("start", second).stdout
     wait_for(lambda: "slow" in reason(site, second), what="its reason", timeout_s=60)
     assert info(site, second)["Allocations"] == []
     let_end(site, first, 0)

@@ -387,7 +387,7 @@ def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, 
     _await_asked_stop(session, deployment, timeout)
     payload = {"ID": deployment, "AllocationNames": copies_of(session, deployment, services)}
     answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
-    name, started = called(session, deployment), ", ".join(one.partition(".")[2] for one in answer["Started"])
+    name, started = called(session, deployment), ", ".join(key.split(".", 1)[-1] for key in answer["Started"])
     said = f"starting {started} of {name}" if started else f"{name}: nothing of it has ended"
     if silent := answer.get("Unreached"):
         said += f", once {', '.join(silent)} answers again"
