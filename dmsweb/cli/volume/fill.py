@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -39,6 +40,7 @@ MOUNTED: Final = "/volume"
 @click.option(
     "--include", multiple=True, metavar="PATTERN", help="Only such files of S3 or a hub. May be repeated."
 )
+@click.option("--overwrite", is_flag=True, help="Also replace files that were edited or came from elsewhere.")
 @click.option(
     "--no-firewall",
     is_flag=True,
@@ -56,6 +58,7 @@ def fill(
     secret: str,
     endpoint: str,
     include: tuple[str, ...],
+    overwrite: bool,
     no_firewall: bool,
     env: tuple[str, ...],
     detach: bool,
@@ -73,8 +76,14 @@ def fill(
         raise click.UsageError(
             f"{source} has to begin with https://, s3:// or hf://; {DMS} volume sync takes a folder"
         )
+    if endpoint and not endpoint.startswith(("https://", "http://")):
+        raise click.UsageError(f"--endpoint {endpoint} has to begin with https:// or http://")
     name, _, path = name.partition(":")
+    if posixpath.normpath(path.lstrip("/")).partition("/")[0] == "..":
+        raise click.UsageError(f"{path} leads out of the volume; name a folder in it, such as {name}:/raw")
     options = [*([f"--endpoint={endpoint}"] if endpoint else []), *(f"--include={one}" for one in include)]
+    if overwrite:
+        env = (*env, "FETCH_OVERWRITE=1")  # the program of release 0.4 would refuse an unknown option
     ensemble = Single(
         executor="docker",
         image=FETCH,

@@ -1,4 +1,4 @@
-"""Makes an image with Python into `dms.local/fetch:1`: it gets `program.py`, and the site's own clients."""
+"""Makes an image with Python into `dms.local/fetch:1`: it gets this package, and the site's own clients."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from packaging.requirements import Requirement
 from workers.images.base_files import Layer, libraries
 
 CLIENTS: Final = ("httpx", "huggingface-hub", "minio")
+MODULES: Final = ("download.py", "program.py", "s3.py", "web.py")
 PLACE: Final = "opt/fetch"
 CERTIFICATES: Final = "etc/ssl/certs/ca-certificates.crt"
 # The engine passes on the variables of an ensemble, so these are set last.
 COMMAND: Final = f"""#!/bin/sh
 export PYTHONPATH=/{PLACE} SSL_CERT_FILE=/{CERTIFICATES} HF_HOME=/tmp/hub
 export HF_HUB_DISABLE_TELEMETRY=1 HF_HUB_DISABLE_IMPLICIT_TOKEN=1 HF_HUB_DISABLE_PROGRESS_BARS=1 DO_NOT_TRACK=1
-exec python3 -u -S /{PLACE}/program.py "$@"
+exec python3 -u -S -P -m workers.storage.fetch.program "$@"
 """
 
 
@@ -35,7 +36,8 @@ def with_fetch(layer: Layer) -> Layer:
     for library in libraries(shared):
         layer.copy(library)
     layer.copy(Path(ssl.get_default_verify_paths().cafile or certifi.where()), CERTIFICATES)
-    layer.copy(Path(__file__).with_name("program.py"), f"{PLACE}/program.py")
+    for module in MODULES:
+        layer.copy(Path(__file__).with_name(module), f"{PLACE}/workers/storage/fetch/{module}")
     layer.add("bin/fetch", COMMAND.encode(), 0o755)
     return layer
 
