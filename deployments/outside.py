@@ -114,6 +114,8 @@ class Command:
     files: str = ""
     # The most bytes that an upload may write, and what limits them. The node that runs the allocation sets this.
     room: tuple[int, str] | None = None
+    # The socket of that node at which the upload reserves its space.
+    space_socket: str = ""
 
 
 class Unopened(Refusal):

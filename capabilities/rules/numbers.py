@@ -371,6 +371,8 @@ class Numbers(BidNumbers):
     log_search_max_s: float = 10.0
     log_search_matches_max: int = 10_000
     disk_check_s: float = 10.0
+    upload_grant_s: float = 2.0  # an upload writes for at least so long before its limits are measured again
+    upload_wait_s: float = 15.0  # it waits so long for disk space that other uploads have reserved
     volume_idle_s: float = 600.0  # between two measurements of a volume to which no job writes
     volume_remote_s: float = 30.0  # between two questions to a site about the volumes that it has of this one
     volume_rooted_s: float = 600.0  # for a container that reads folders which this process may not read

@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import random
 import subprocess
+from contextlib import ExitStack
 
 import pytest
 
 from tests.e2e.test_other_systems import on_macos
-from tests.e2e.test_ssh import Computer
-from tests.e2e.working import IMAGE, reached
+from tests.e2e.test_ssh import STAYS, Computer
+from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
 from tests.support.services import wait_for
 
 MIB = 1 << 20
@@ -90,6 +91,108 @@ def test_the_quota_stops_a_sync_and_nobody_else_reads_the_volume(site, folder, t
     )
     assert not (tmp_path / "x").exists()
     site.cli("volume", "delete", "mine", *logins["cleo"])
+
+
+def test_dry_run_creates_nothing_and_compares_content(site, tmp_path):
+    (project := tmp_path / "project").mkdir()
+    (file := project / "file").write_text("1")
+    os.utime(file, (1, 1))
+
+    def list_changes(*words):
+        changes = site.json("volume", "sync", "--dry-run", *map(str, words))["changes"]
+        return [(change["action"], change["path"]) for change in changes]
+
+    assert list_changes(project, "dry") == [("create", "file")]
+    assert not list(site.home.glob("work/volumes/*/dry"))
+    site.cli("volume", "sync", str(project), "dry")
+    assert (
+        list_changes(project, "dry:/new/deep")
+        == list_changes("dry", tmp_path / "back")
+        == [("create", "file")]
+    )
+    assert not (tmp_path / "back").exists()
+    file.write_text("2")
+    os.utime(file, (1, 1))
+    assert list_changes(project, "dry", "--checksum", "--delete") == [("update", "file")]
+
+
+def test_first_user_owns_what_arrived_before_its_run(site, tmp_path):
+    (project := tmp_path / "project").joinpath("deep").mkdir(parents=True)
+    (project / "deep/private").touch(0o600)
+    site.cli("volume", "sync", str(project), "early")
+    site.cli("volume", "sync", "--chown", "7", str(project), "early:/chosen")
+    for user in ("1000", "2000"):
+        owners = ("stat", "-c", "%u", "/v", "/v/deep", "/v/deep/private", "/v/chosen/deep")
+        seen = site.cli("run", "--user", user, "-v", "early:/v", IMAGE, "--", *owners)
+        assert seen.stdout.split() == ["1000", "1000", "1000", "7"]
+
+
+def test_download_is_no_first_run_and_follows_the_owner_of_the_volume(site):
+    def download(name, folder):
+        """Run the program of `volume fill` against a server on its container's own loopback."""
+        script = (
+            f"mkdir -p /tmp/www/{name}; echo {name} >/tmp/www/{name}/content; httpd -f -p 8000 -h /tmp/www & "
+            f"fetch http://127.0.0.1:8000/{name}/content /v/{folder}"
+        )
+        return site.cli(
+            "run",
+            "-v",
+            "filled:/v",
+            "dms.local/fetch:1",
+            "--",
+            "sh",
+            "-c",
+            script,
+            check=False,
+            timeout_s=300,
+        )
+
+    def run_as_user(script):
+        return site.cli("run", "--user", "1000", "-v", "filled:/v", IMAGE, "--", "sh", "-c", script).stdout
+
+    assert (first := download("a", "raw")).returncode == 0, first.stderr
+    run_as_user("touch /v/raw/new")
+    assert "--overwrite" in download("b", "raw").stderr
+    assert download("b", "other").returncode == 0
+    assert run_as_user("cat /v/raw/content; stat -c %u /v/other /v/other/*").split() == ["a", "1000", "1000"]
+
+
+def test_parallel_syncs_and_an_older_sftp_session_stay_within_the_smallest_limit(site, tmp_path):
+    def start_writer(name, disk):
+        key = deploy(site, ensemble(STAYS, disk=disk, volumes=["both:/w"]), Name=name)
+        reached(site, key, "Running")
+        return key
+
+    small = start_writer("small", "16MiB")
+    (tmp_path / "part").mkdir()
+    (tmp_path / "part/file").write_bytes(os.urandom(12 * MIB))
+    computer = Computer.of(site, tmp_path)
+    with ExitStack() as stack:
+        sftp = stack.enter_context(computer.started("sftp", "-b", "-", "small.dms", cwd=tmp_path))
+        sftp.stdin.write(b"mkdir /w/sftp\n")
+        sftp.stdin.flush()
+        wait_for(lambda: list(site.home.glob("work/volumes/*/both/sftp")), what="the session", timeout_s=60)
+        syncs = [
+            stack.enter_context(
+                computer.started("dms", "volume", "sync", "part", f"both:/{number}", cwd=tmp_path)
+            )
+            for number in range(3)
+        ]
+        refusals = [b"does not fit" in sync.communicate(timeout=120)[1] for sync in syncs]
+        assert sorted(zip(refusals, (sync.returncode for sync in syncs), strict=True)) == [
+            (False, 0),
+            (True, 1),
+            (True, 1),
+        ]
+        _, errors = sftp.communicate(b"-put part/file /w/sftp/late\nrm /w/sftp/late\n", timeout=120)
+        assert (sftp.returncode, b"/w/sftp/late" in errors) == (0, True), errors
+    # The other writer's limit holds in the shared volume, and only there.
+    large = start_writer("large", "128MiB")
+    computer.run("dms", "cp", "part/file", "large:/tmp")
+    assert b"does not fit" in computer.run("dms", "cp", "part/file", "large:/w", code=1).stderr
+    site.cli("exec", small, "--", "true")
+    for key in (small, large):
+        shut_down(site, key)
 
 
 def test_a_workspace_keeps_its_home_and_what_is_installed_over_a_stop(site, tmp_path):

@@ -8,6 +8,7 @@ from functools import partial
 
 from deployments.models import Allocation
 from deployments.rules.limits import furthest_over, over, why_it_ends
+from node.machine.rules.ledger import LedgerView
 from node.machine.rules.quantities import show_bytes
 from node.machine.services.ledger import ledger
 from node.models import Node
@@ -18,6 +19,16 @@ from workers.storage.volume.limits import WARNED_AT, disk_warn, fullest_place, m
 logger = logging.getLogger(__name__)
 
 
+def measure_disk(allocation: Allocation, in_volumes: int) -> int:
+    """Return the bytes that count against an allocation's disk limit now. Raise ExecutorError."""
+    return executor_of(allocation).disk_used_bytes(allocation.execution_id) + in_volumes
+
+
+def offered_disk_bytes(view: LedgerView) -> int:
+    """Return the bytes that the running allocations of a node may use together."""
+    return view.onboarded.disk_bytes - view.stored_bytes
+
+
 def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:
     """Kill an allocation that has written more than it may, with the cause `disk_limit`. Warn when it is near.
 
@@ -25,12 +36,10 @@ def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:
     """
     granted = most_of(allocation).disk_bytes
     try:
-        executor = executor_of(allocation)
-        own = executor.disk_used_bytes(allocation.execution_id)
-        used = own + in_volumes
+        used = measure_disk(allocation, in_volumes)
         if used * 100 < granted * WARNED_AT[0]:
             return used
-        place = partial(fullest_place, allocation, executor, own)
+        place = partial(fullest_place, allocation, executor_of(allocation), used - in_volumes)
         if used <= granted:
             disk_warn(allocation, used, granted, place)
             return used
@@ -51,8 +60,7 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
     if not over(used, reserved):
         return  # reservations always fit, so this needs no look at the ledger
     view = ledger(node)
-    left = view.onboarded.disk_bytes - view.stored_bytes
-    for holder in furthest_over(used, reserved, left):
+    for holder in furthest_over(used, reserved, offered_disk_bytes(view)):
         together = f"filled the {show_bytes(view.onboarded.disk_bytes)} of disk"
         try:
             _end_for_disk(holder, why_it_ends(together, used[holder], reserved[holder]))

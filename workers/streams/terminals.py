@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
 from functools import partial
 
 from django.conf import settings
@@ -14,7 +13,7 @@ from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
-from deployments.rules.browsing import COPYING, SYNCING
+from deployments.rules.browsing import COPYING, SEED, SYNCING
 from deployments.storage.files.services import results_left
 from node.models import Volume
 from node.selectors import local_node
@@ -24,13 +23,13 @@ from workers.executors.docker.folders import ENGINE
 from workers.executors.docker.hooks.pausing import pauses_end
 from workers.executors.registry import executors
 from workers.storage.browse.packer import name_of
-from workers.storage.browse.room import room_in, room_of
 from workers.storage.browse.source import in_folder, kept
 from workers.storage.files.held import Packing
 from workers.storage.files.results import results_of
+from workers.storage.reservation.server import start_upload
+from workers.storage.reservation.targets import UploadTarget
 from workers.storage.transfer.here import end_in
-from workers.storage.volume.folders import folder_of, set_aside
-from workers.storage.volume.services import SIZES, written_by
+from workers.storage.volume.folders import folder_of, made, mark_unclaimed, set_aside
 from workers.streams.node import elsewhere
 from workers.streams.remote_terminal import open_remote
 
@@ -51,8 +50,8 @@ class AllocationTerminals:
                 return open_remote(allocation, command)
             executor, execution_id = execution_here(allocation)
             if command.files in ("unpack", "sftp"):
-                SIZES.refresh(written_by(allocation))
-                command = replace(command, room=room_in(allocation))
+                target = UploadTarget(allocation.node, allocation_id=allocation.pk)
+                return start_upload(target, command, partial(executor.open_terminal, execution_id))
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
             code = str(error.cause) if error.cause in NO_ANSWER else "exec_failed"
@@ -73,13 +72,16 @@ class AllocationTerminals:
         if volume.copy_key or volume.renamed_from:  # its files may still be under another name
             volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
-        if command.files == "unpack":
-            SIZES.refresh([volume])
-            command = replace(command, room=room_of(volume, folder))
+        start = partial(end_in, volume) if command.files in COPYING | SYNCING else partial(in_folder, folder)
         try:
-            return (
-                end_in(volume, command) if command.files in COPYING | SYNCING else in_folder(folder, command)
-            )
+            if not _adds_files(command):
+                return start(command)
+            if command.files != "unpack":
+                made(folder)
+            # A copy keeps its owners, and so does a restored file, whose ids follow its path.
+            if command.files != "receive" and not command.argv[1:] and not volume.charges:
+                mark_unclaimed(folder)
+            return start_upload(UploadTarget(volume.node, volume_id=volume.pk), command, start)
         except ExecutorError as error:
             raise Unopened("exec_failed", error.detail) from error
 
@@ -104,6 +106,10 @@ class AllocationTerminals:
             executor.end_terminal(execution_id, handle)
         except ExecutorError as error:
             logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
+
+
+def _adds_files(command: Command) -> bool:
+    return command.files in ("unpack", "upload") or (command.files == "receive" and command.argv != (SEED,))
 
 
 def _of_ended(allocation: Allocation, command: Command) -> Terminal:

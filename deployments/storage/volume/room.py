@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from capabilities.models import Identity
 from deployments.storage.volume.selectors import disk_quota
 from node.machine.rules.quantities import show_bytes
@@ -12,20 +14,37 @@ from node.selectors import onboarded
 from node.volume.services import volumes_bytes
 
 
+class DiskLimit(NamedTuple):
+    """The bytes that a limit leaves, with a sentence about it. All that shares the limit has the same `scope`."""
+
+    left: int
+    reason: str
+    scope: str
+
+
 def rooms_on(node: Node, owner: Identity | None) -> list[tuple[int, str]]:
     """Return the bytes that each limit leaves, with a sentence about it."""
-    rooms = []
+    return [(limit.left, limit.reason) for limit in list_owner_limits(node, owner)]
+
+
+def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
+    """Return the limits of the volumes to which no allocation writes."""
+    limits = []
     used, quota = disk_quota(owner)
-    if quota is not None:
+    if owner is not None and quota is not None:
         left = max(0, quota - used)
-        rooms.append((left, f"the owner's quota leaves room for {show_bytes(left)}"))
+        reason = f"the owner's quota leaves room for {show_bytes(left)}"
+        limits.append(DiskLimit(left, reason, f"quota:{owner.pk}"))
     if (offer := onboarded(node)) is not None:
         view = ledger(node)
         left = view.free.disk_bytes + view.spare_bytes
-        rooms.append((left, f"{node.name} offers no more than {show_bytes(left)} of free disk"))
+        reason = f"{node.name} offers no more than {show_bytes(left)} of free disk"
+        limits.append(DiskLimit(left, reason, f"offer:{node.pk}"))
         if owner is not None and (percent := node.preferences.get("owner_share")):
             held = volumes_bytes(node, owner) + kept_bytes(node, owner=owner)
             left = max(0, int(offer.disk_bytes * percent / 100) - held)
-            share = f"one owner may use {percent:g} % of {node.name}"
-            rooms.append((left, f"{share}, which leaves room for {show_bytes(left)}"))
-    return rooms
+            reason = (
+                f"one owner may use {percent:g} % of {node.name}, which leaves room for {show_bytes(left)}"
+            )
+            limits.append(DiskLimit(left, reason, f"share:{node.pk}:{owner.pk}"))
+    return limits

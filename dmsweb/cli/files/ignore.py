@@ -37,14 +37,16 @@ def files_of(folder: Path) -> Read:
     return read
 
 
-def warn_of_private(output: Output, folder: Path, name: str, ignored: Ignored | None) -> None:
+def warn_of_private(
+    output: Output, folder: Path, name: str, ignored: Ignored | None, *, dockerignore: bool = True
+) -> None:
     """Name the secrets, environments and files that Git ignores, if they are about to leave this machine.
 
     `ignored` is None where ignore files do not count. Whoever has written a `.dmsignore` has made their choice.
     """
     if ignored is not None and (folder / DMSIGNORE).exists():
         return
-    chosen = ignored is not None and (folder / DOCKERIGNORE).exists()
+    chosen = dockerignore and ignored is not None and (folder / DOCKERIGNORE).exists()
     of_git = (lambda path: False) if chosen else _git_ignores(folder)
     found = sorted(_private(folder, ignored or Ignored(), of_git), key=lambda path: not _is_private(path))
     if not found:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final, TypedDict
 
 import click
 
@@ -23,14 +24,17 @@ from dmsweb.cli.common.simple import says
 from dmsweb.cli.deployment.image import size
 from dmsweb.cli.deployment.volume import named, volume
 from dmsweb.cli.files.ignore import warn_of_private
-from workers.storage.browse.tree import Fault
+from workers.storage.browse.tree import Fault, shown
 
 if TYPE_CHECKING:
     from dmsweb.cli.files.work import Work
+    from workers.storage.transfer.end import End
+    from workers.storage.transfer.exclusions import Exclusions
     from workers.storage.transfer.sync import Sync
 
 CREATE: Final = "/dms/node/volume/create"
 FILES: Final = "/dms/node/volume/files"
+LINKS_SHOWN: Final = 10
 on_machine = click.option(
     "--node",
     default="",
@@ -71,6 +75,15 @@ class Sides:
         return cls(Path(folder).absolute(), name, path or "/", uploads)
 
 
+class Options(TypedDict):
+    """The arguments that a sync and its dry run share."""
+
+    delete: bool
+    owner: tuple[int, int] | None
+    checksum: bool
+    exclusions: Exclusions
+
+
 @verb(
     "sync",
     help="Bring the files of a folder into a volume: FOLDER NAME, or back: NAME ./FOLDER. Only what differs travels, "
@@ -86,21 +99,52 @@ class Sides:
     metavar="UID:GID",
     help="Owner of the files in the volume; default for new ones: that of the sync's top folder.",
 )
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Neither copy nor delete such paths: '*.pyc' at any depth, /build at the top. May be repeated.",
+)
+@click.option("--no-ignore", is_flag=True, help="Disregard the folder's .dmsignore.")
+@click.option("--checksum", is_flag=True, help="Also compare the content of files with equal size and time.")
+@click.option("--dry-run", is_flag=True, help="List what would change, and change nothing.")
 @on_machine
-def sync(session: Session, source: str, target: str, delete: bool, chown: str, node: str) -> None:
+def sync(
+    session: Session,
+    source: str,
+    target: str,
+    delete: bool,
+    chown: str,
+    exclude: tuple[str, ...],
+    no_ignore: bool,
+    checksum: bool,
+    dry_run: bool,
+    node: str,
+) -> None:
     """Run one pass. Exit with 1 if something was left out, or changed while it was read."""
+    from dmsweb.cli.volume.selection import read_exclusions
+
     sides, ids = Sides.parse(source, target), re.fullmatch(r"([0-9]{1,9})(?::([0-9]{1,9}))?", chown)
     if chown and not (ids and sides.uploads):
         raise click.UsageError("--chown takes numbers, such as 1000:100, and is for the way into a volume")
     owner = (int(ids[1]), int(ids[2] or ids[1])) if ids else None
+    exclusions = read_exclusions(
+        session.output, sides.folder, exclude, uploads=sides.uploads, delete=delete, no_ignore=no_ignore
+    )
+    options = Options(delete=delete, owner=owner, checksum=checksum, exclusions=exclusions)
     chosen = named(sides.name, None, Node=node)
-    if sides.uploads:
-        warn_of_private(session.output, sides.folder, f"the folder {source}", None)
-        chosen = named(sides.name, existing_or_new(session, chosen)["ID"])
+    if sides.uploads and not no_ignore:
+        warn_of_private(
+            session.output, sides.folder, f"the folder {source}", exclusions.skipped, dockerignore=False
+        )
     sent: list[int] = []
     try:
-        one_pass = partial(_pass, session, sides, chosen, sent.append, delete=delete, owner=owner)
-        done = patiently(one_pass, lambda: sum(sent))
+        if dry_run:
+            _show_dry_run(session, sides, chosen, options)
+            return
+        if sides.uploads:
+            chosen = named(sides.name, existing_or_new(session, chosen)["ID"])
+        done = patiently(partial(_pass, session, sides, chosen, sent.append, options), lambda: sum(sent))
     except Fault as fault:
         raise Refusal(fault.code, str(fault)) from None
     except OSError as fault:
@@ -108,20 +152,41 @@ def sync(session: Session, source: str, target: str, delete: bool, chown: str, n
             "sync_failed", f"{os.fsdecode(fault.filename or sides.folder)}: {fault.strerror}"
         ) from None
     tally = done.tally
-    left_out = [f"{what} ({count})" for what, count in tally.left_out.items()]
-    for text in left_out:
-        session.output.log(f"left out: {text}")
+    left_out = _report_left_out(session, done)
+    broken_links = _report_links(session, sides, done, exclusions)
     if tally.unsteady:
         session.output.log("some files changed while they were read; the same command brings them again")
     document = {"bytes": tally.total_bytes, "sent_bytes": tally.sent_bytes, "deleted": done.deleted}
     deleted = f", {done.deleted:,} deleted" if delete else ""
     said = f"{target} has the {size(tally.total_bytes)} of {source}; {size(tally.sent_bytes)} sent{deleted}"
-    session.show(document | {"left_out": left_out}, said)
+    session.show(document | {"left_out": left_out, "broken_links": broken_links}, said)
     session.exit(int(tally.unsteady or bool(left_out)))
 
 
-def existing_or_new(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem:
-    """Return the volume that these members choose, and create it if the person has none of its name.
+def _report_left_out(session: Session, run: Sync) -> list[str]:
+    left_out = [f"{what} ({count})" for what, count in run.tally.left_out.items()]
+    for text in left_out:
+        session.output.log(f"left out: {text}")
+    return left_out
+
+
+def _report_links(session: Session, sides: Sides, run: Sync, exclusions: Exclusions) -> list[str]:
+    from dmsweb.cli.volume.selection import describe_broken_links
+
+    links = list(describe_broken_links(sides.folder, run.links, exclusions.skipped))
+    for text in links[:LINKS_SHOWN]:
+        session.output.log(f"warning: the link {text}")
+    if links[LINKS_SHOWN:]:
+        session.output.log(f"warning: {len(links) - LINKS_SHOWN:,} more such links; --json lists all")
+    if links and sides.uploads:
+        session.output.log(
+            "  hint: a link arrives without its target; sync a folder with both, or a copy by cp -rL"
+        )
+    return links
+
+
+def find_volume(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem | None:
+    """Return the volume that these fields choose; None if the person has none of its name.
 
     Only OWNER/NAME means a volume of somebody else: the caller is about to write to it.
     """
@@ -131,9 +196,71 @@ def existing_or_new(session: Session, chosen: Mapping[str, object]) -> answers.V
     except Refusal as refusal:
         if refusal.status != 404 or not own:
             raise
+    return None
+
+
+def existing_or_new(session: Session, chosen: Mapping[str, object]) -> answers.VolumeItem:
+    """Return the volume to write to, and create it if it is missing."""
+    if existing := find_volume(session, chosen):
+        return existing
     made = session.call(CREATE, chosen)
     session.output.log(f"created the volume {made['Name']} on {made['Node']}")
     return made
+
+
+def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], options: Options) -> None:
+    """List the changes. Both sides are only read, and an empty folder stands for a target that does not exist yet."""
+    from dmsweb.cli.volume.selection import decode_path
+    from workers.storage.transfer.dry_run import DryRun
+
+    with ExitStack() as stack:
+        open_folder = partial(_open_folder, stack, sends=True, exclusions=options["exclusions"])
+        target = open_folder(Path(stack.enter_context(TemporaryDirectory())))
+        if not sides.uploads:
+            source = stack.enter_context(_open_volume(session, sides, chosen, "download"))
+            if sides.folder.exists():
+                target = open_folder(sides.folder)
+        else:
+            source = open_folder(sides.folder)
+            if existing := find_volume(session, chosen):
+                chosen = named(sides.name, existing["ID"])
+                try:
+                    target = stack.enter_context(_open_volume(session, sides, chosen, "download"))
+                except Fault as fault:
+                    # A file in the folder's place has the same code, and would stop the sync.
+                    if fault.code != "not_found" or str(fault).endswith("is no folder"):
+                        raise
+            else:
+                session.output.log(f"would create the volume {sides.name}")
+        run = DryRun(source, target, lambda sent_bytes: None, **options)
+        changes = [{"action": action, "path": decode_path(path)} for action, path in run.list_changes()]
+    left_out = _report_left_out(session, run)
+    # The links of a download can only be followed once they are here.
+    broken_links = _report_links(session, sides, run, options["exclusions"]) if sides.uploads else []
+    lines = [f"{change['action']} {shown(change['path'])}" for change in changes]
+    lines.append(f"dry run: {len(changes):,} to change, of which {run.deleted:,} to delete")
+    session.show({"changes": changes, "left_out": left_out, "broken_links": broken_links}, "\n".join(lines))
+
+
+@contextmanager
+def _open_volume(session: Session, sides: Sides, chosen: Mapping[str, object], act: str) -> Iterator[End]:
+    from dmsweb.cli.files.work import Work
+    from workers.storage.transfer.end import End
+
+    ticket = session.call(FILES, {**chosen, "Files": act, "Path": sides.path})
+    with Work(session, ticket["Path"]) as work:
+        end = End(_Link(work), sides.name, lambda: None)
+        end.greet()
+        yield end
+        work.end_input()
+        work.finish()
+
+
+def _open_folder(stack: ExitStack, folder: Path, *, sends: bool, exclusions: Exclusions) -> End:
+    from workers.storage.transfer.sync import LocalEnd
+
+    stack.callback(os.close, handle := os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
+    return LocalEnd(handle, sends=sends, exclusions=exclusions)
 
 
 def _pass(
@@ -141,22 +268,16 @@ def _pass(
     sides: Sides,
     chosen: Mapping[str, object],
     sent: Callable[[int], None],
-    *,
-    delete: bool,
-    owner: tuple[int, int] | None,
+    options: Options,
 ) -> Sync:
-    from dmsweb.cli.files.work import Work
-    from workers.storage.transfer.end import End
-    from workers.storage.transfer.sync import LocalEnd, Sync
+    from workers.storage.transfer.sync import Sync
 
-    asked = {**chosen, "Files": "upload" if sides.uploads else "download", "Path": sides.path}
     with ExitStack() as stack:
-        work = stack.enter_context(Work(session, session.call(FILES, asked)["Path"]))
-        there = End(_Link(work), sides.name, lambda: None)
-        there.greet()
+        there = stack.enter_context(
+            _open_volume(session, sides, chosen, "upload" if sides.uploads else "download")
+        )
         sides.folder.mkdir(parents=True, exist_ok=True)
-        stack.callback(os.close, folder := os.open(sides.folder, os.O_RDONLY | os.O_DIRECTORY))
-        here = LocalEnd(folder, sends=sides.uploads)
+        here = _open_folder(stack, sides.folder, sends=sides.uploads, exclusions=options["exclusions"])
         source, target = (here, there) if sides.uploads else (there, here)
         progress = stack.enter_context(Progress(session.output, "syncing", source.ask(int, "total")[0]))
 
@@ -164,10 +285,8 @@ def _pass(
             sent(sent_bytes)
             progress.add(run.tally.read_bytes + run.tally.skipped_bytes - progress.done)
 
-        run = Sync(source, target, advanced, delete=delete, owner=owner)
+        run = Sync(source, target, advanced, **options)
         run.run(last=True, flush=False)
-        work.end_input()
-        work.finish()
     return run
 
 

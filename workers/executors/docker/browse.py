@@ -19,6 +19,7 @@ from urllib.parse import quote
 
 from django.conf import settings
 from docker.errors import APIError, ImageNotFound
+from docker.types import Mount
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
@@ -55,6 +56,7 @@ def inside(engine: Engine, document: Container, command: Command) -> Terminal:
         request(
             command, process=leader if shared else 1, belongs=str(document["Id"]) if shared else "", **who
         ),
+        space_socket=command.space_socket,
         # Without this right, and with the engine's profile, /proc does not show another container's files.
         pid_mode=f"container:{document['Id']}",
         cap_add=["SYS_PTRACE"],
@@ -71,7 +73,12 @@ def _user_of(document: Container, command: Command) -> dict[str, str]:
 
 def below(engine: Engine, folder: Path, command: Command) -> Terminal:
     """Work on the files of a folder of the engine's machine."""
-    return Beside(engine, request(command, root=PLACE), binds={str(folder): {"bind": PLACE, "mode": "rw"}})
+    return Beside(
+        engine,
+        request(command, root=PLACE),
+        space_socket=command.space_socket,
+        binds={str(folder): {"bind": PLACE, "mode": "rw"}},
+    )
 
 
 class Beside:
@@ -79,12 +86,16 @@ class Beside:
 
     handle = ""
 
-    def __init__(self, engine: Engine, argument: str, source: str = "", **host: Any) -> None:
+    def __init__(
+        self, engine: Engine, argument: str, source: str = "", *, space_socket: str = "", **host: Any
+    ) -> None:
         self._engine = engine
         self._closed = threading.Lock()
         source = source or program_text()
         with engine.errors("preparing to read files"):
             client = engine.client()
+            if space_socket and engine.is_local:
+                host["mounts"] = [*host.get("mounts", ()), Mount(space_socket, space_socket, "bind")]
 
             def create() -> str:
                 made = client.create_container(

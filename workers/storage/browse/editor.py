@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import IO, Any, Final
 
 from workers.storage.browse.packer import read_on
-from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, Fault, FolderEntry, facts, shown
+from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, Fault, FolderEntry, bottom_up, facts, shown
 
 # Always the same name, so that a repetition replaces what an interruption has left.
 NEW: Final = ".dms-new"
@@ -91,6 +91,8 @@ def _change(place: FolderEntry, asked: dict[str, Any], content: IO[bytes]) -> No
         if place.kind in ("file", "folder"):
             with _closing(_opened(place)) as handle:
                 os.fchmod(handle, asked["mode"])
+    elif do == "hand_over":
+        _hand_over(place, *asked["user"])
     elif do == "chown":
         if os.geteuid() == 0 and place.kind in ("file", "folder"):
             with _closing(_opened(place)) as handle:
@@ -103,6 +105,18 @@ def _change(place: FolderEntry, asked: dict[str, Any], content: IO[bytes]) -> No
         else:
             _make(place, asked, content)
         os.rename(NEW, name, src_dir_fd=folder, dst_dir_fd=folder)
+
+
+def _hand_over(top: FolderEntry, uid: int, gid: int) -> None:
+    """The folder itself comes last, so that a repetition after a crash still finds the former owner."""
+    if os.geteuid() != 0 or top.status is None:
+        return
+    for name in os.listdir(top.folder):  # noqa: PTH208 - a Path has no open folder
+        with suppress(FileNotFoundError):  # an upload is still at work
+            for entry in bottom_up(FolderEntry(top.folder, name, None)):
+                if entry.status and entry.status.st_uid == top.status.st_uid:
+                    os.chown(entry.name, uid, gid, dir_fd=entry.folder, follow_symlinks=False)
+    os.fchown(top.folder, uid, gid)
 
 
 def _remove(place: FolderEntry) -> None:

@@ -21,7 +21,7 @@ PIPE_BYTES = 1 << 20
 END_S = 5.0
 MODULES = tuple(
     f"browse.{name}"
-    for name in ("tree", "packer", "unpacker", "editor", "account", "sftp", "agent", "program")
+    for name in ("tree", "space", "packer", "unpacker", "editor", "account", "sftp", "agent", "program")
 )
 _FOLDER = Path(__file__).parent
 _START = (
@@ -45,7 +45,8 @@ def program_text(modules: Sequence[str] = MODULES) -> str:
 
 def request(command: Command, **where: Any) -> str:
     """Return the argument of the program; its module explains the members."""
-    return json.dumps({"act": command.files, "words": command.argv, "room": command.room} | where)
+    space = {"room": command.room, "space_socket": command.space_socket}
+    return json.dumps({"act": command.files, "words": command.argv, **space, **where})
 
 
 class Files:

@@ -5,7 +5,8 @@ in a container of its own, which gets their text. The only argument is a JSON do
 `root`. In place of the root it may name a `process`, whose root that is, and the control group to which it `belongs`.
 For a process without a control group, `belongs_in` names the file in its /proc folder that must contain this name.
 With `ids`, the program works as that user and group; with `user`, as that one of the process. `home` replaces the
-user's home folder. `room` has the most bytes that it may write, and what limits them.
+user's home folder. `room` has the most bytes that it may write, and what limits them. With
+`space_socket`, it reserves them there instead.
 
 The first line of the output is a JSON document, too: the facts, or {"error": {"code", "detail"}}. Content follows it.
 Lines on stderr name what was left out.
@@ -19,7 +20,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import IO, Any, Final
 
 from workers.storage.browse.account import account_of, outer_id
@@ -27,6 +28,7 @@ from workers.storage.browse.agent import offer_agent
 from workers.storage.browse.editor import edit
 from workers.storage.browse.packer import packed, read_on
 from workers.storage.browse.sftp import Server
+from workers.storage.browse.space import Space, open_space
 from workers.storage.browse.tree import (
     CHUNK_BYTES,
     FOLDER,
@@ -157,6 +159,12 @@ class Output:
 
 def work(document: Order, out: Output) -> None:
     """Do what the document says."""
+    # The socket is out of reach once the program has become the workload's user.
+    with closing(open_space(document.get("space_socket", ""), document.get("room"))) as space:
+        _dispatch(document, out, space)
+
+
+def _dispatch(document: Order, out: Output, space: Space) -> None:
     tree = tree_of(document)
     home = document.get("home", "")
     if "user" in document:
@@ -178,9 +186,7 @@ def work(document: Order, out: Output) -> None:
         out.say(*packed(tree, path, out.leave_out))
     elif act == "unpack":
         user = (numbers[0], numbers[1]) if numbers[1:] and "root" in document else None  # of a restored file
-        out.say(
-            unpacked(tree, path, sys.stdin.buffer, Rules(room=document.get("room"), user=user), out.leave_out)
-        )
+        out.say(unpacked(tree, path, sys.stdin.buffer, Rules(space=space, user=user), out.leave_out))
     elif act == "delete":
         out.say(delete(tree, path))
     elif act == "folder":
@@ -190,7 +196,7 @@ def work(document: Order, out: Output) -> None:
     elif act == "sftp":
         os.umask(0o022)
         out.say({})
-        Server(tree, _folder_or_top(tree, home), document.get("room")).serve(sys.stdin.buffer, out.file)
+        Server(tree, _folder_or_top(tree, home), space).serve(sys.stdin.buffer, out.file)
     elif act == "agent":
         offer_agent(tree, out.say)
     else:

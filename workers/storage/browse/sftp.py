@@ -6,6 +6,7 @@ The image needs no program for it. The protocol is draft-ietf-secsh-filexfer-02;
 from __future__ import annotations
 
 import errno
+import fcntl
 import itertools
 import os
 import posixpath
@@ -18,8 +19,8 @@ from dataclasses import dataclass
 from typing import IO, Final
 
 from workers.storage.browse.account import table
+from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FOLDER, MODE_BITS, Fault, FolderEntry, Tree
-from workers.storage.browse.unpacker import Room
 
 INIT, VERSION, STATUS, HANDLE, DATA, NAME, ATTRS, EXTENDED, EXTENDED_REPLY = 1, 2, *range(101, 106), 200, 201
 OK, EOF, NO_SUCH_FILE, DENIED, FAILURE, BAD_MESSAGE, UNSUPPORTED = *range(6), 8
@@ -83,12 +84,12 @@ class Request:
 
 
 class Server:
-    """One session. Relative paths begin in `home`, and the files may grow by `room`."""
+    """One session. Relative paths begin in `home`, and the files may grow within `space`."""
 
-    def __init__(self, tree: Tree, home: str, room: Room | None) -> None:
+    def __init__(self, tree: Tree, home: str, space: Space) -> None:
         self._whole = self._tree = tree
         self._home = home
-        self._left, self._limit = room or (1 << 62, "")
+        self._space = space
         self._files: set[int] = set()
         self._names: dict[int, Iterator[str]] = {}  # the rest of each open folder
         self._users, self._groups = (
@@ -172,17 +173,13 @@ class Server:
         self._files.add(handle)
         return HANDLE, _string(handle.to_bytes(4, "big"))
 
-    def _grow(self, change: int) -> None:
-        if change > self._left:
-            raise Fault("no_room", f"it does not fit: {self._limit}")
-        self._left -= change
-
     def _open(self, request: Request) -> Answer:
         path, wanted, mode = self._path(request), request.number(), request.attributes().mode
         place = self._tree.find(path) if wanted & CREATES else self._tree.existing(path)
         flags = {WRITES: os.O_WRONLY, READS | WRITES: os.O_RDWR}.get(wanted & (READS | WRITES), os.O_RDONLY)
         flags |= (os.O_APPEND if wanted & APPENDS else 0) | (os.O_TRUNC if wanted & TRUNCATES else 0)
         if place.status is None or wanted & EXCLUSIVE:
+            self._space.take_entry(place.folder)
             flags |= os.O_CREAT | os.O_EXCL
             return self._opened(
                 os.open(place.name, flags, 0o666 if mode is None else mode, dir_fd=place.folder)
@@ -190,7 +187,7 @@ class Server:
         if place.kind != "file":
             raise Fault("not_a_file", f"{path} is no file")
         answer = self._opened(place.open(flags))
-        self._grow(-place.status.st_size if wanted & TRUNCATES else 0)
+        self._space.release(place.status.st_size if wanted & TRUNCATES else 0)
         return answer
 
     def _close(self, request: Request) -> None:
@@ -205,7 +202,7 @@ class Server:
 
     def _write(self, request: Request) -> None:
         handle, offset, data = self._handle(request), request.number(">Q"), request.data()
-        self._grow(max(0, offset + len(data) - os.fstat(handle).st_size))
+        self._space.take(_estimate_growth(handle, offset, len(data)), handle)
         while data:
             written = os.pwrite(handle, data, offset)
             offset, data = offset + written, data[written:]
@@ -216,14 +213,23 @@ class Server:
 
     def _set(self, path: str, wanted: Attributes) -> None:
         if wanted.size is not None:
-            self._grow(wanted.size - os.stat(path).st_size)  # noqa: PTH116
-            os.truncate(path, wanted.size)
+            self._resize(path, wanted.size)
         if wanted.mode is not None:
             os.chmod(path, wanted.mode)  # noqa: PTH101
         if wanted.times:
             os.utime(path, wanted.times)
         if wanted.owner:
             os.chown(path, *wanted.owner)
+
+    def _resize(self, path: str, size: int) -> None:
+        handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+        try:
+            growth = size - os.fstat(handle).st_size
+            self._space.take(max(0, growth), handle)
+            os.ftruncate(handle, size)
+            self._space.release(max(0, -growth))
+        finally:
+            os.close(handle)
 
     def _open_folder(self, request: Request) -> Answer:
         place = self._existing(request)
@@ -252,10 +258,11 @@ class Server:
     def _remove(self, request: Request) -> None:
         place = self._existing(request, follow=False)
         os.unlink(place.name, dir_fd=place.folder)
-        self._grow(-place.status.st_size if place.status and place.status.st_nlink == 1 else 0)
+        self._space.release(place.status.st_size if place.status and place.status.st_nlink == 1 else 0)
 
     def _make_folder(self, request: Request) -> None:
         place, mode = self._new(request), request.attributes().mode
+        self._space.take_entry(place.folder)
         os.mkdir(place.name, 0o777 if mode is None else mode, dir_fd=place.folder)
 
     def _remove_folder(self, request: Request) -> None:
@@ -267,7 +274,7 @@ class Server:
         if new.status and not replaces:
             raise Fault("exists", "the new name exists")
         os.rename(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder)
-        self._grow(-new.status.st_size if new.status and new.status.st_nlink == 1 else 0)
+        self._space.release(new.status.st_size if new.status and new.status.st_nlink == 1 else 0)
 
     def _read_link(self, request: Request) -> Answer:
         place = self._existing(request, follow=False)
@@ -278,6 +285,7 @@ class Server:
             request.text(),
             self._new(request),
         )  # OpenSSH has them in this order, and all clients follow it
+        self._space.take_entry(place.folder)
         os.symlink(to, place.name, dir_fd=place.folder)  # noqa: PTH211
 
     def _hard_link(self, request: Request) -> None:
@@ -287,10 +295,20 @@ class Server:
     def _file_system(self, request: Request) -> Answer:
         with self._existing(request).pinned() as path:
             disk = os.statvfs(path)
-        free = min(disk.f_bavail, self._left // disk.f_frsize)
+        free = min(disk.f_bavail, self._space.free_bytes // disk.f_frsize)
         files = (disk.f_files, disk.f_ffree, disk.f_favail)
         numbers = (disk.f_bsize, disk.f_frsize, disk.f_blocks, free, free, *files, 0, 0, disk.f_namemax)
         return EXTENDED_REPLY, struct.pack(">11Q", *numbers)
+
+
+def _estimate_growth(handle: int, offset: int, length: int) -> int:
+    """Return the most that a write adds. An engine may count the size of a file, and a volume counts its blocks."""
+    if fcntl.fcntl(handle, fcntl.F_GETFL) & os.O_APPEND:
+        return length  # the kernel ignores the offset
+    status = os.fstat(handle)
+    holes = max(0, status.st_size - status.st_blocks * 512)
+    overlap = max(0, min(length, status.st_size - offset))
+    return max(0, offset + length - status.st_size) + min(holes, overlap)
 
 
 def _limits(request: Request) -> Answer:

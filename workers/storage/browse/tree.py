@@ -54,6 +54,7 @@ class Order(TypedDict, total=False):
     user: str
     home: str
     room: tuple[int, str] | None
+    space_socket: str
     archive: str
     missing: list[str]
 

@@ -11,11 +11,12 @@ import stat
 import tarfile
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import IO, Final, Self
 
 from workers.storage.browse.packer import NO_CONTENT
+from workers.storage.browse.space import Space
 from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, Tree, shown
 
 ENTRIES_MAX: Final = 2_000_000
@@ -44,7 +45,7 @@ class Arrival:
 class Rules:
     """Further limits and choices for one archive."""
 
-    room: Room | None = None
+    space: Space = field(default_factory=Space)
     entries_max: int = ENTRIES_MAX
     # Says why a link with this target, so many folders deep in the copy, stays behind; empty if it may come.
     bars_link: Callable[[bytes, int], str] = lambda to, depth: ""
@@ -154,6 +155,7 @@ class Unpacker:
     ) -> None:
         """Make a file or link under a name of its own, and then give it the right one."""
         arrival = Arrival(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
+        self._rules.space.take_entry(arrival.folder, shown(arrival.name))
         left_over = True
         try:
             if info.isreg():
@@ -215,7 +217,10 @@ class Unpacker:
         try:
             source = tar.extractfile(info)
             assert source is not None
+            remaining = info.size
             while chunk := source.read(CHUNK_BYTES):
+                self._rules.space.take(len(chunk), handle, shown(arrival.name), expected=remaining)
+                remaining -= len(chunk)
                 left = memoryview(chunk)
                 while left:
                     left = left[os.write(handle, left) :]
@@ -238,11 +243,9 @@ class Unpacker:
             os.close(handle)
 
     def _demand_room(self, arrival: Arrival, size: int) -> None:
-        room = self._rules.room
         if size < 0:
             raise _broken(f"{shown(arrival.path)} has the size {size}")
-        if room and self.bytes + size > room[0]:
-            raise Fault("no_room", f"{shown(arrival.name)} does not fit: {room[1]}")
+        self._rules.space.require(size, arrival.folder, shown(arrival.name))
         if self._rules.spares_disk and (disk := os.fstatvfs(arrival.folder)).f_blocks:
             free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
             if size > free:
@@ -294,6 +297,7 @@ class Unpacker:
             pass
         if not listed:  # one entry can ask for many folders
             self._count()
+        self._rules.space.take_entry(above, shown(name))
         os.mkdir(name, 0o755, dir_fd=above)
         if self._owned:
             status = os.fstat(above)

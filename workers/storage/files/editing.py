@@ -63,6 +63,10 @@ class Editing:
         """Give a file or folder to a user."""
         self._ask("chown", path, user=user)
 
+    def hand_over(self, user: User) -> None:
+        """Give the volume to a user, with all in it that belongs to the volume's owner."""
+        self._ask("hand_over", b".", user=user)
+
     def remove(self, path: bytes) -> None:
         """Remove a file or link, or a folder if it is empty."""
         self._ask("remove", path)

@@ -37,6 +37,7 @@ from workers.storage.files.sources import HostSource, OrchestratorSource, Source
 from workers.storage.files.store import Absent, Store
 from workers.storage.files.trees import archive, beginning, chunks_in, tree_of
 from workers.storage.groups import in_groups
+from workers.storage.volume.first_user import add_volume_claims
 
 MIB = 1 << 20
 PAUSE_S = 1.0
@@ -60,7 +61,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
         for place, path in folders_needed(allocation.declared.volumes)
         if place in volumes
     ]
-    return replace(request, merges=(*request.merges, *folders))
+    return add_volume_claims(replace(request, merges=(*request.merges, *folders)))
 
 
 def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:

@@ -17,12 +17,12 @@ from node.models import Volume
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
 from workers.storage.browse.here import Files, program_text, request
-from workers.storage.browse.room import room_of
 from workers.storage.transfer.frames import BYTES_MAX
-from workers.storage.volume.folders import folder_of, made, seed_of
+from workers.storage.volume.folders import folder_of, seed_of
 
 MODULES: Final = (
     "browse.tree",
+    "browse.space",
     *(f"transfer.{name}" for name in ("frames", "listing", "content", "writer", "program")),
 )
 WRITING: Final = ("receive", "upload")
@@ -37,7 +37,10 @@ def end_in(volume: Volume, command: Command) -> Terminal:
     told: dict[str, object] = {"seed": _digest(seed)}
     folders = {"root": folder}
     if command.files in WRITING:
-        told |= {"room": room_of(volume, made(folder).parent), "counted": volume.used_bytes}
+        # The room of the command rests on a newer measurement than the caller's row.
+        told["counted"] = (
+            Volume.objects.filter(pk=volume.pk).values_list("used_bytes", flat=True).first() or 0
+        )
         if volume.becomes and (base := folder.with_name(volume.becomes)).is_dir():
             folders["base"] = base
     return program_on(folders, command, told)
@@ -58,7 +61,9 @@ def program_on(
         Mount(inside[name], str(path), "bind", read_only=not receives or name == "base")
         for name, path in folders.items()
     ]
-    return browse.Beside(ENGINE, request(command, **told, **inside), text, mounts=mounts)
+    return browse.Beside(
+        ENGINE, request(command, **told, **inside), text, space_socket=command.space_socket, mounts=mounts
+    )
 
 
 def _digest(seed: Path) -> str:

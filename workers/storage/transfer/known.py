@@ -54,11 +54,17 @@ class Known:
 
 
 class SameTimes:
-    """Takes files of the same size and time for equal, as rsync does. A copy gets its time only when it is whole."""
+    """Takes files of the same size and time for equal, as rsync does. A copy gets its time only when it is whole.
+
+    With `checksum` it takes none for equal, so that the pass compares the hashes of all.
+    """
+
+    def __init__(self, *, checksum: bool = False) -> None:
+        self._checksum = checksum
 
     def has(self, source: Entry, copy: Entry) -> bool:
         """Say whether a file equals its copy."""
-        return (source.size, source.mtime_ns) == (copy.size, copy.mtime_ns)
+        return not self._checksum and (source.size, source.mtime_ns) == (copy.size, copy.mtime_ns)
 
     def add(self, pairs: list[tuple[Entry, str]]) -> None:
         """Note nothing: the times say it."""

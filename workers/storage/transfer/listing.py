@@ -139,7 +139,7 @@ def unless_gone() -> Iterator[None]:
 
 
 def walk(
-    folder: int, alive: Callable[[], None], above: str = ""
+    folder: int, alive: Callable[[], None], above: str = "", enters: Callable[[str], bool] | None = None
 ) -> Iterator[tuple[str, int, bytes, os.stat_result]]:
     """Yield the path, folder, name and status of everything below a folder, sorted, and a folder before its content."""
     for name in sorted(map(os.fsencode, os.listdir(folder))):  # noqa: PTH208 - a Path has no open folder
@@ -148,11 +148,11 @@ def walk(
         try:
             status = os.stat(name, dir_fd=folder, follow_symlinks=False)  # noqa: PTH116
             yield path, folder, name, status
-            if stat.S_ISDIR(status.st_mode):
+            if stat.S_ISDIR(status.st_mode) and (enters is None or enters(path)):
                 steps_of(path)
                 below = os.open(name, FOLDER, dir_fd=folder)
                 try:
-                    yield from walk(below, alive, f"{path}/")
+                    yield from walk(below, alive, f"{path}/", enters)
                 finally:
                     os.close(below)
         except OSError as error:  # `unless_gone` is too slow for each file
@@ -160,11 +160,13 @@ def walk(
                 raise
 
 
-def entries(root: int, alive: Callable[[], None], settled_ns: int = 0) -> Iterator[Entry]:
+def entries(
+    root: int, alive: Callable[[], None], settled_ns: int = 0, enters: Callable[[str], bool] | None = None
+) -> Iterator[Entry]:
     """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`."""
     first: dict[int, str] = {}
     yield Entry(*_basics("", os.fstat(root)))
-    for path, folder, name, status in walk(root, alive):
+    for path, folder, name, status in walk(root, alive, enters=enters):
         is_file = stat.S_ISREG(status.st_mode)
         try:
             if stat.S_ISLNK(status.st_mode):

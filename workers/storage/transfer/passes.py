@@ -109,8 +109,11 @@ class Pass:
     def _pages(self, end: End) -> Iterator[list[Entry]]:
         return iter(lambda: end.ask(list[Entry], "page")[0], [])
 
+    def _list_source(self) -> Iterator[Entry]:
+        return _listed(self._source, self._pages(self._source))
+
     def _wanted(self) -> Iterator[Entry]:
-        for entry in map(self.turned, _listed(self._source, self._pages(self._source))):
+        for entry in map(self.turned, self._list_source()):
             if entry.kind == "other":
                 self.tally.left_out[LEFT_OUT["other"]] += 1
                 continue
@@ -130,7 +133,7 @@ class Pass:
         else:
             if here.size != (there.size if there else 0):
                 self._add(("resize", here.path, here.size), here)
-            for piece in _pieces(here, there):
+            for piece in list_pieces(here, there):
                 self._bytes += piece.length
                 self._add(piece, here)
         if unknown or there is None or self._attributes(here) != self._attributes(there):
@@ -251,7 +254,7 @@ def _paired(source: Iterator[Entry], target: Iterator[Entry]) -> Iterator[Pair]:
         there = next(target, None) if right else there
 
 
-def _pieces(here: Entry, there: Entry | None) -> Iterator[Piece]:
+def list_pieces(here: Entry, there: Entry | None) -> Iterator[Piece]:
     """Yield the pieces of a file in which either end has data."""
     had, done, count = ranges_of(there), 0, -(-here.size // PIECE_BYTES)
     for numbers in sorted([*ranges_of(here), *had], key=lambda numbers: numbers.start):

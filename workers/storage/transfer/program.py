@@ -22,11 +22,12 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from workers.storage.browse.space import Space, open_space
 from workers.storage.browse.tree import FOLDER, NS, Fault, Tree
 from workers.storage.transfer.content import digest_of, piece_of, runs_of, sums_bytes, sums_of
 from workers.storage.transfer.frames import ALIVE, BYTES_MAX, Frame, frame, frame_from
@@ -75,6 +76,7 @@ class Volume:
 
     def __init__(self, root: int, alive: Callable[[], None]) -> None:
         self._root, self._alive = root, alive
+        self.enters: Callable[[str], bool] | None = None  # chooses the folders whose content is listed
         self._entries: Iterator[Entry] = iter(())
         self._listed = hashlib.sha256()
 
@@ -84,13 +86,16 @@ class Volume:
         if settle:
             # A write to a mapped page changes the stamp only if the page was clean.
             self.flush(b"")
-        self._entries, self._listed = entries(self._root, self._alive, settled_ns), hashlib.sha256()
+        self._entries, self._listed = (
+            entries(self._root, self._alive, settled_ns, self.enters),
+            hashlib.sha256(),
+        )
         return None, b""
 
     def total(self, _: bytes) -> Frame:
         """Return the bytes of all files. One with several names counts once, also if some lie outside."""
         total, linked = 0, {}
-        for *_names, status in walk(self._root, self._alive):
+        for *_names, status in walk(self._root, self._alive, enters=self.enters):
             size = min(status.st_size, status.st_blocks * 512) if stat.S_ISREG(status.st_mode) else 0
             if size and status.st_nlink > 1:
                 linked[status.st_ino] = size
@@ -131,6 +136,15 @@ class Volume:
         if ended[1]:
             raise Fault("failed", "the files cannot be brought to the disk")
         return None, b""
+
+    def sums(self, _: bytes, pieces: list[list[Any]]) -> Frame:
+        """Return the hashes of the blocks of pieces."""
+        _demand_small(pieces)
+        found = []
+        for path, number, length in pieces:
+            with self.file(path) as handle:
+                found.append(sums_of(piece_of(handle, number, length)))
+        return None, b"".join(found)
 
     @contextmanager
     def file(self, path: str) -> Iterator[int]:
@@ -223,15 +237,6 @@ class Receiver(Volume):
             runs = [(begin, piece[begin:end]) for begin, end in runs_of(piece, b"")]
             self._writer.write(entry.path, number, len(piece), runs, digest_of(piece))
 
-    def sums(self, _: bytes, pieces: list[list[Any]]) -> Frame:
-        """Return the hashes of the blocks of pieces."""
-        _demand_small(pieces)
-        found = []
-        for path, number, length in pieces:
-            with self.file(path) as handle:
-                found.append(sums_of(piece_of(handle, number, length)))
-        return None, b"".join(found)
-
     def change(self, body: bytes, steps: list[list[Any]], owners: bool) -> Frame:
         """Take steps of `Writer`, and return the stamp of each entry that is finished. The body has what they write."""
         data, stamps = io.BytesIO(body), []
@@ -278,7 +283,7 @@ class Record:
         return None, b""
 
 
-def _methods(document: dict[str, Any], out: Output) -> dict[str, Callable[..., Frame]]:
+def _methods(document: dict[str, Any], out: Output, space: Space) -> dict[str, Callable[..., Frame]]:
     act = document["act"]
     if "record" in document:
         record = Record(Path(document["record"]))
@@ -289,14 +294,14 @@ def _methods(document: dict[str, Any], out: Output) -> dict[str, Callable[..., F
     if act in ("send", "download"):
         return methods_of(Sender(root, out.alive))
     left, why = document["room"]
-    room = Room(left, why, document["counted"], partial(used_in, whole, out.alive))
+    room = Room(left, why, document["counted"], partial(used_in, whole, out.alive), space)
     return methods_of(Receiver(root, out.alive, room, document.get("base", ""), live=act == "upload"))
 
 
 def methods_of(end: Sender | Receiver) -> dict[str, Callable[..., Frame]]:
     """Return what the other side may ask of an end."""
-    own = ("read",) if isinstance(end, Sender) else ("clone", "sums", "change")
-    return {name: getattr(end, name) for name in ("begin", "total", "page", "again", "flush", *own)}
+    own = ("read",) if isinstance(end, Sender) else ("clone", "change")
+    return {name: getattr(end, name) for name in ("begin", "total", "page", "again", "flush", "sums", *own)}
 
 
 def _folder_in(tree: Tree, path: str, *, makes: bool) -> int:
@@ -323,8 +328,8 @@ def _read(size: int) -> bytes:
     return data
 
 
-def _serve(document: dict[str, Any], out: Output) -> None:
-    methods = _methods(document, out)
+def _serve(document: dict[str, Any], out: Output, space: Space) -> None:
+    methods = _methods(document, out, space)
     boot = ""
     with suppress(OSError):
         boot = digest_of(Path("/proc/sys/kernel/random/boot_id").read_bytes())[:16]
@@ -342,7 +347,9 @@ def main() -> int:
     """Serve until the input ends, or until something fails."""
     out = Output()
     try:
-        _serve(json.loads(sys.argv[1]), out)
+        document = json.loads(sys.argv[1])
+        with closing(open_space(document.get("space_socket", ""), None, out.alive)) as space:
+            _serve(document, out, space)
     except (EOFError, BrokenPipeError):
         os._exit(0)
     except Fault as fault:

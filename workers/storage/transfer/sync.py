@@ -7,25 +7,28 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from deployments.spec.formats.entries import leaves
+from workers.storage.browse.space import UNLIMITED
 from workers.storage.browse.tree import Fault
 from workers.storage.transfer.end import End, Hello
+from workers.storage.transfer.exclusions import NO_EXCLUSIONS, Exclusions
 from workers.storage.transfer.known import SameTimes
 from workers.storage.transfer.listing import Entry, named
 from workers.storage.transfer.passes import Pair, Pass, Tally
 from workers.storage.transfer.program import Receiver, Sender, methods_of
 from workers.storage.transfer.writer import Room
 
-NO_LIMIT: Final = 1 << 62
 BARRED: Final = "pipes, and links that lead out of the folder"
 
 
 class LocalEnd(End):
     """The end on this computer, which works in this process."""
 
-    def __init__(self, folder: int, *, sends: bool) -> None:
+    def __init__(self, folder: int, *, sends: bool, exclusions: Exclusions = NO_EXCLUSIONS) -> None:
         self.name, self._answers, self._unanswered = "this computer", deque(), deque()
-        room = Room(NO_LIMIT, "", 0, lambda: 0)
-        self._methods = methods_of(Sender(folder, _nothing) if sends else Receiver(folder, _nothing, room))
+        room = Room(UNLIMITED, "", 0, lambda: 0)
+        end = Sender(folder, _nothing) if sends else Receiver(folder, _nothing, room)
+        end.enters = exclusions.enters  # an excluded folder may be huge, or unreadable
+        self._methods = methods_of(end)
         self.hello = Hello(root=False, boot="", seed="")
 
     def send(self, *request: Any, body: bytes = b"") -> None:
@@ -55,10 +58,15 @@ class Sync(Pass):
         *,
         delete: bool,
         owner: tuple[int, int] | None,
+        checksum: bool = False,
+        exclusions: Exclusions = NO_EXCLUSIONS,
     ) -> None:
-        super().__init__(source, target, SameTimes(), advanced)
+        super().__init__(source, target, SameTimes(checksum=checksum), advanced)
         self._delete, self._owner, self._owners = delete, owner, target.hello.root
+        self._exclusions = exclusions
+        self._downloads = not isinstance(source, LocalEnd)
         self.deleted = 0
+        self.links: list[Entry] = []
         self._made = ""
         self._await_batch: Callable[[], object] = _nothing
 
@@ -98,21 +106,26 @@ class Sync(Pass):
             coming = end.ask_ahead(list[Entry], "page")
             yield page
 
+    def _list_source(self) -> Iterator[Entry]:
+        return self._exclusions.filter_source(super()._list_source())
+
     def _pairs(self) -> Iterator[Pair]:
         top = None
-        for here, there in super()._pairs():
+        for here, there in self._exclusions.filter_deletions(super()._pairs()):
             if here is None:
                 if self._delete:
                     self.deleted += 1
                     yield None, there
             elif top is None:
                 top = there
-            elif isinstance(self._target, LocalEnd) and _is_barred(here):
+            elif self._downloads and _is_barred(here):
                 self.tally.left_out[BARRED] += 1
             elif there and there.kind == "folder" != here.kind and not self._delete:
                 text = f"{named(here.path)} is a folder on {self._target.name}, which only --delete replaces"
                 raise Fault("in_the_way", text)
             else:
+                if here.kind == "link":
+                    self.links.append(here)
                 uid, gid = self._owner or ((there or top).uid, (there or top).gid)
                 yield here._replace(uid=uid, gid=gid), there
 

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FOLDER, PIN, Fault
 from workers.storage.transfer.content import digest_of, piece_of
 from workers.storage.transfer.listing import (
@@ -31,9 +32,15 @@ UNMEASURED_BYTES: Final = 64 << 20
 
 
 class Room:
-    """Counts the growth of a copy. It may grow by `left` beyond the `counted` bytes that its node last measured."""
+    """Counts the growth of a copy. It may grow by `left` beyond the `counted` bytes that its node last measured.
 
-    def __init__(self, left: int, why: str, counted: int, measure: Callable[[], int]) -> None:
+    That limit knows nothing of other uploads, so each write also takes its bytes from `space`.
+    """
+
+    def __init__(
+        self, left: int, why: str, counted: int, measure: Callable[[], int], space: Space | None = None
+    ) -> None:
+        self.space = space or Space()
         self._most, self._why, self._measure = left + counted, why, measure
         self._left, self._measured = min(left, UNMEASURED_BYTES), False
 
@@ -117,6 +124,7 @@ class Writer:
 
     def make(self, entry: Entry) -> None:
         """Make an entry without its content and its attributes."""
+        self._room.space.take_entry(self._root, "the copy")
         self._made = entry.path
         with self._at(entry.path) as (folder, name):
             if entry.kind == "folder":
@@ -153,8 +161,7 @@ class Writer:
     def write(self, path: str, number: int, length: int, runs: list[tuple[int, bytes]], digest: str) -> None:
         """Write bytes to their places in a piece of a file, read the piece again, and check it by its hash."""
         with self._written(path) as handle:
-            if self._stays(path):  # nothing takes its growth back, so the question comes first
-                self._demand_room(handle, number, runs)
+            self._reserve_write(path, handle, number, runs)
             for begin, data in runs:
                 done = 0
                 while done < len(data):
@@ -162,11 +169,14 @@ class Writer:
             if digest_of(piece_of(handle, number, length)) != digest:
                 raise Fault("differs", f"{named(path)} has another hash than its source")
 
-    def _demand_room(self, handle: int, number: int, runs: list[tuple[int, bytes]]) -> None:
+    def _reserve_write(self, path: str, handle: int, number: int, runs: list[tuple[int, bytes]]) -> None:
         status = os.fstat(handle)
         size = max([status.st_size, *(number * PIECE_BYTES + begin + len(data) for begin, data in runs)])
-        if (more := min(size - _taken(status), sum(len(data) for _, data in runs))) > 0:
-            self._room.demand(more)
+        missing = size - _taken(status)
+        if (more := min(missing, sum(len(data) for _, data in runs))) > 0:
+            if self._stays(path):  # nothing takes its growth back, so the question comes first
+                self._room.demand(more)
+            self._room.space.take(more, handle, "the copy", expected=missing)
 
     def finish(self, entry: Entry, owners: bool) -> str:
         """Give an entry its owner, mode and time. Return its stamp."""

@@ -144,6 +144,7 @@ def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str =
         with suppress(FileNotFoundError):
             os.link(seed_of(path), seed_of(final))
         path.rename(final)
+    unclaimed_marker(path).unlink(missing_ok=True)
     _unfilled(path).unlink(missing_ok=True)
     seed_of(path).unlink(missing_ok=True)
     with suppress(FileNotFoundError):
@@ -260,6 +261,18 @@ def _turn(lock: Path, alive: Callable[[], object]) -> Iterator[None]:
 
 def _unfilled(volume: Path) -> Path:
     return volume.with_name(f".unfilled-{volume.name}")
+
+
+def unclaimed_marker(volume: Path) -> Path:
+    """Return the file which says that a volume has only uploaded data; see `first_user`."""
+    return volume.with_name(f".unclaimed-{volume.name}")
+
+
+def mark_unclaimed(volume: Path) -> None:
+    """Note that data is about to arrive, if the volume is new and no workload has made itself its owner."""
+    with suppress(OSError):  # the upload itself reports a missing folder or a full disk
+        if _is_new(volume) and volume.stat().st_uid in (0, os.geteuid()):
+            unclaimed_marker(volume).touch()
 
 
 def _is_empty(folder: Path) -> bool:

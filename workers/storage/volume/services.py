@@ -45,6 +45,7 @@ from workers.executors.order import Mount
 from workers.executors.registry import executors
 from workers.runtime.pool import send_once
 from workers.storage.files.removal import remove_folder
+from workers.storage.reservation.store import find_unmeasured_volumes
 from workers.storage.volume.folders import folder_of, found_folders, set_aside, used_bytes
 
 logger = logging.getLogger(__name__)
@@ -103,12 +104,6 @@ class Sizes:
         volume_measured(row.pk, used, now, written=self._written_since(row))
         return True
 
-    def refresh(self, rows: Iterable[Volume]) -> None:
-        """Measure volumes before an upload, in any process. One that is slow to measure keeps its last size."""
-        for row in rows:
-            if len(row.charges) < 2:  # only the worker knows which of several allocations has written
-                self.measure(row, within_s=NUMBERS.volume_walk_s)
-
     def make_way(self, allocation: Allocation) -> None:
         """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
         volumes_set_aside(
@@ -130,6 +125,10 @@ class Sizes:
             if row.incoming_at:  # the copying has begun since `copy_awaited`
                 raise VolumeBusy(f"the volume {name_parts(row.name)[0]} is copied")
             if not mount.read_only:
+                if not row.charges and row.pk in find_unmeasured_volumes():
+                    # What an upload has written so far is not the allocation's growth.
+                    Volume.objects.filter(pk=row.pk).update(measured_at=None)
+                    row.measured_at = None
                 if (row.measured_at is None or mount.new) and row.pk not in self._slow:
                     self.measure(row, within_s=NUMBERS.volume_walk_s)
                 volume_begin(row.pk, allocation.pk)

@@ -20,6 +20,7 @@ from deployments.rules.browsing import picture, table, text
 from workers.storage.browse.here import KEPT, Files, program_text, request
 from workers.storage.browse.packer import packed
 from workers.storage.browse.program import look
+from workers.storage.browse.space import Space
 from workers.storage.browse.tree import Fault, Tree
 from workers.storage.browse.unpacker import Rules
 from workers.storage.browse.unpacker import unpacked as unpacked_by
@@ -156,7 +157,7 @@ def test_a_file_is_replaced_as_a_whole_and_a_broken_archive_is_told(tmp_path: Pa
     assert ((tmp_path / "link").read_text(), (tmp_path / "elsewhere").read_text()) == ("after", "untouched")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["elsewhere", "kept", "link"]
     with pytest.raises(Fault, match="kept does not fit: there is room for 5,004 bytes"):
-        unpacked(tree(tmp_path), "/", io.BytesIO(whole), room=(5_004, "there is room for 5,004 bytes"))
+        unpacked(tree(tmp_path), "/", io.BytesIO(whole), space=Space(5_004, "there is room for 5,004 bytes"))
     told = unpacked(tree(tmp_path), "/", io.BytesIO(whole))
     assert told == {"files": 2, "bytes": 5_005}
     assert stat.S_IMODE((tmp_path / "kept").stat().st_mode) == 0o755

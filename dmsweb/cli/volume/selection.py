@@ -1,0 +1,77 @@
+"""What `volume sync` leaves behind, and the links that lead nowhere without it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+import click
+
+from deployments.spec.formats.ignore import DMSIGNORE, Ignored, Patterns
+from dmsweb.cli.common.output import Output
+from dmsweb.cli.files.ignore import files_of
+from workers.storage.browse.tree import LINKS_MAX, shown
+from workers.storage.transfer.exclusions import Exclusions
+from workers.storage.transfer.listing import Entry
+
+
+def read_exclusions(
+    output: Output, folder: Path, patterns: Sequence[str], *, uploads: bool, delete: bool, no_ignore: bool
+) -> Exclusions:
+    """Combine `--exclude` with the folder's `.dmsignore`.
+
+    A download brings what that file names, but never deletes it: those files exist only on this computer.
+    """
+    options = [_parse_exclude(pattern) for pattern in patterns]
+    ignore_file = []
+    if (uploads or delete) and not no_ignore and (content := files_of(folder)(DMSIGNORE)) is not None:
+        ignore_file.append(Patterns(content, DMSIGNORE))
+        effect = "skipping" if uploads else "not deleting"
+        output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")
+    both = Ignored([*options, *ignore_file])
+    return Exclusions(skipped=both if uploads else Ignored(options), protected=both)
+
+
+def _parse_exclude(pattern: str) -> Patterns:
+    """As with rsync and Git, a pattern without a slash in it matches at any depth."""
+    if not pattern.strip("/ ") or "\n" in pattern or pattern.startswith("!"):
+        raise click.UsageError(
+            f"--exclude {pattern!r}: give a name or a path, such as '*.pyc' or /build; exceptions belong in {DMSIGNORE}"
+        )
+    start = "/" if "/" in pattern.rstrip("/") else "**/"
+    return Patterns(os.fsencode(start + pattern), "--exclude")
+
+
+def decode_path(path: str) -> str:
+    """Return a path of a listing as this computer spells it."""
+    return os.fsdecode(path.encode("latin-1", "replace"))
+
+
+def describe_broken_links(folder: Path, links: Iterable[Entry], skipped: Ignored) -> Iterator[str]:
+    """Describe those links of a folder whose targets are no part of a copy without the `skipped` paths."""
+    for link in links:
+        path = decode_path(link.path)
+        if problem := _follow_link(folder, path, skipped):
+            yield f"{shown(path)} -> {shown(decode_path(link.to))} {problem}"
+
+
+def _follow_link(folder: Path, path: str, skipped: Ignored) -> str:
+    """Go step by step, because a link that leaves the folder and returns to it works only on this computer."""
+    steps, reached, followed = list(reversed(Path(path).parts)), Path(), 0
+    while steps:
+        step = steps.pop()
+        if step.startswith("/") or (step == ".." and not reached.parts):
+            return "leads out of the folder"
+        reached = reached.parent if step == ".." else reached / step
+        place = folder / reached
+        if followed > LINKS_MAX or not os.path.lexists(place):
+            return "has no target in the folder"
+        is_link = place.is_symlink()
+        is_skipped = skipped.matches_all if not is_link and place.is_dir() else skipped.matches
+        if reached.parts and is_skipped(os.fsencode(reached)):
+            return "leads to an excluded path"
+        if is_link:
+            steps += reversed(place.readlink().parts)
+            reached, followed = reached.parent, followed + 1
+    return ""

@@ -1,0 +1,179 @@
+"""Uploads that run side by side, or for long, stay within disk limits and quotas together."""
+
+from __future__ import annotations
+
+import io
+import tarfile
+import uuid
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation
+from deployments.outside import Command
+from deployments.placement.quota.services import quota_set
+from node.volume.services import charges_on, volume_begin, volume_mounted
+from tests.support.require import require
+from tests.unit.deployments import world
+from workers.executors.docker import browse
+from workers.executors.docker.folders import ENGINE
+from workers.executors.order import Mount
+from workers.storage.browse.source import in_folder
+from workers.storage.browse.space import SpaceRequest
+from workers.storage.files.removal import remove_folder
+from workers.storage.reservation import grants, server
+from workers.storage.reservation.grants import Grants
+from workers.storage.reservation.targets import UploadTarget
+from workers.storage.volume.folders import folder_of, made
+from workers.storage.volume.services import SIZES
+
+pytestmark = pytest.mark.slow
+MIB = 1 << 20
+
+
+class Machine:
+    """A node with real volumes of one owner. Its services write nothing to their own disks."""
+
+    def __init__(self) -> None:
+        self.node, self.owner = world.make_node(), world.make_owner()
+        self.folder = folder_of(settings.DMS_HOME.root, uuid.uuid4().hex, "")
+
+    def add_volume(self, name: str = "data") -> UploadTarget:
+        made(self.folder / name)
+        row = volume_mounted(
+            self.node, owner=self.owner, folder=self.folder.name, name=name, now=timezone.now()
+        )
+        SIZES.measure(row)
+        return UploadTarget(self.node, volume_id=row.pk)
+
+    def add_service(self, volume: UploadTarget | None, **disk: str) -> Allocation:
+        spec = world.allocation(
+            "service", volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d"}]
+        )
+        spec["resources"]["disk"] = disk
+        deployment = world.submit(
+            self.node, self.owner, world.ensemble({"app": spec}), name=f"app-{Allocation.objects.count()}"
+        )
+        deployment_advance(deployment.pk)
+        deployment.allocations.update(status=Allocation.Status.RUNNING)
+        allocation = deployment.allocations.get()
+        if volume:
+            volume_begin(volume.volume_id, allocation.pk)
+        return allocation
+
+    def write(self, path: str, mib: int) -> None:
+        (self.folder / path).write_bytes(b"1" * mib * MIB)
+
+
+@pytest.fixture
+def machine(db, monkeypatch):
+    monkeypatch.setattr(
+        grants, "NUMBERS", replace(NUMBERS, upload_wait_s=0, upload_grant_s=600, disk_check_s=600)
+    )
+    executor = SimpleNamespace(disk_used_bytes=lambda execution_id: 0)
+    monkeypatch.setattr("workers.runner.disks.executor_of", lambda allocation: executor)
+    machine = Machine()
+    yield machine
+    remove_folder(machine.folder)
+
+
+def reserve(upload: Grants, mib: int, *, used_mib: int = 0, mount: str = "") -> bool:
+    return upload.renew(SpaceRequest(used_mib * MIB, mib * MIB, mount=mount)).size >= mib * MIB
+
+
+def test_uploads_to_a_service_and_to_its_volume_share_its_limit(machine):
+    volume = machine.add_volume()
+    service = machine.add_service(volume, size="16MiB")
+    first, second = Grants(volume), Grants(UploadTarget(machine.node, service.pk))
+    assert reserve(first, 10)
+    assert not reserve(second, 10)
+    first.settle(0)
+    assert not reserve(second, 16)  # the service needs some space itself
+    assert reserve(second, 15)
+
+
+def test_one_of_three_uploads_gets_space_for_its_whole_file(machine):
+    volume = machine.add_volume()
+    machine.add_service(volume, size="64MiB")
+    uploads = [Grants(volume) for _ in range(3)]
+    for upload in uploads:
+        upload.renew(SpaceRequest(used=0, needed=4_096))
+    request = SpaceRequest(used=4_096, needed=MIB, expected=50 * MIB)
+    assert [upload.renew(request).size >= 50 * MIB for upload in uploads] == [True, False, False]
+
+
+def test_volumes_share_the_quota_and_written_bytes_count_once(machine):
+    quota_set(machine.owner, {"disk_bytes": 16 * MIB})
+    first, second = Grants(machine.add_volume("a")), Grants(machine.add_volume("b"))
+    assert reserve(first, 10)
+    machine.write("a/file", 10)
+    assert not reserve(second, 10)
+    first.settle(10 * MIB)
+    assert not reserve(second, 7)
+    assert reserve(second, 5)
+
+
+def test_shared_volume_counts_unmeasured_uploads_against_the_smaller_limit(machine):
+    volume = machine.add_volume()
+    machine.add_service(volume, size="16MiB")
+    upload = Grants(UploadTarget(machine.node, machine.add_service(volume, size="1GiB").pk))
+    assert reserve(upload, 10, mount="/d")
+    assert not reserve(upload, 10, used_mib=10, mount="/d")
+    assert reserve(upload, 100)
+
+
+def test_reservation_of_a_dead_process_expires(machine, monkeypatch):
+    volume = machine.add_volume()
+    machine.add_service(volume, size="16MiB")
+    monkeypatch.setattr(grants, "GRACE_S", -601)
+    assert reserve(Grants(volume), 10)
+    assert reserve(Grants(volume), 10)
+
+
+def test_services_that_may_use_the_whole_offer_share_it(machine):
+    services = [machine.add_service(None, size="16MiB", limit="offer") for _ in range(2)]
+    first, second = (Grants(UploadTarget(machine.node, service.pk)) for service in services)
+    two_thirds = machine.node.onboarding.disk_bytes * 2 // 3 // MIB
+    assert reserve(first, two_thirds)
+    assert not reserve(second, two_thirds)
+
+
+def test_service_is_not_charged_for_what_an_upload_wrote_before_its_start(machine):
+    volume = machine.add_volume()
+    assert reserve(Grants(volume), 20)
+    machine.write("data/file", 20)
+    service = machine.add_service(None, size="16MiB")
+    SIZES.begin(service, [Mount(machine.folder / "data", "/d")])
+    volume.measure_volumes()
+    assert charges_on(machine.node) == {service.pk: 0}
+
+
+@pytest.mark.parametrize("helper", ["process", "container"])
+def test_program_sees_what_was_written_after_its_start(machine, monkeypatch, helper):
+    volume, folder = machine.add_volume(), machine.folder / "data"
+    machine.add_service(volume, size="16MiB")
+    start = partial(in_folder, folder)
+    if helper == "container":  # as on a site without root
+        require("docker")
+        start = partial(browse.below, ENGINE, folder)
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as tar:
+        entry = tarfile.TarInfo("late")
+        entry.size = 10 * MIB
+        tar.addfile(entry, io.BytesIO(bytes(entry.size)))
+    # Only this thread sees the test's transaction, so it answers the program itself.
+    servers = []
+    monkeypatch.setattr(server, "in_thread", lambda name, serve: servers.append(serve))
+    with closing(server.start_upload(volume, Command(files="unpack", argv=("/",)), start)) as terminal:
+        machine.write("data/own", 10)
+        terminal.write(archive.getvalue()[: tarfile.RECORDSIZE])
+        terminal.close_input()
+        servers[0]()
+        assert b"late does not fit: the disk limit" in b"".join(data for _, data in iter(terminal.read, None))

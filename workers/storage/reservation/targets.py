@@ -1,0 +1,150 @@
+"""The place to which an upload writes, and the limits that hold there."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from django.conf import settings
+from django.db.models import Q
+
+from capabilities.rules.full_disk import free_bytes
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation
+from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.storage.volume.room import DiskLimit, list_owner_limits
+from node.machine.rules.quantities import show_bytes
+from node.machine.services.ledger import ledger
+from node.models import Node, Volume
+from node.selectors import onboarded
+from node.volume.services import charges_on
+from workers.executors.base import ExecutorError
+from workers.runner.disks import measure_disk, offered_disk_bytes
+from workers.storage.browse.space import UNLIMITED
+from workers.storage.reservation.store import find_unmeasured_volumes
+from workers.storage.volume.folders import folder_of
+from workers.storage.volume.limits import most_of
+from workers.storage.volume.services import SIZES, written_by
+
+RAISE: Final = "delete files, or deploy it again with a larger resources.disk.size"
+# Uploads leave a workload a hundredth of its limit, and at most so much. Else its next write would end it.
+HEADROOM_MAX_BYTES: Final = 64 << 20
+NO_LIMIT: Final = DiskLimit(UNLIMITED, "", "")
+
+
+@dataclass(slots=True)
+class UploadTarget:
+    """A volume, the own disk of an allocation, or a volume that is reached through an allocation."""
+
+    node: Node
+    allocation_id: str = ""
+    volume_id: int | None = None
+    _slow_volumes: set[int] = field(default_factory=set, init=False)
+
+    def list_mounts(self) -> dict[str, UploadTarget]:
+        """Return the writable volumes of the allocation, by their paths in it."""
+        if not self.allocation_id:
+            return {}
+        allocation = Allocation.objects.get(pk=self.allocation_id)
+        mounts = {}
+        for volume in written_by(allocation):
+            paths = [
+                item.mount_destination for item in allocation.declared.volumes if item.folder == volume.name
+            ]
+            for path in filter(None, paths or [volume.destination]):
+                mounts[posixpath.normpath(path)] = UploadTarget(self.node, self.allocation_id, volume.pk)
+        return mounts
+
+    def measure_volumes(self, *, thorough: bool = False) -> None:
+        """Update the sizes on which the limits depend. Only a `thorough` measurement waits for large volumes."""
+        volumes = {row.pk: row for writer in self._list_writers() for row in written_by(writer)}
+        if volume := self._load_volume():
+            volumes[volume.pk] = volume
+            if thorough:  # they share the quota
+                volumes |= Volume.objects.filter(node=self.node, owner=volume.owner).in_bulk(
+                    find_unmeasured_volumes()
+                )
+        for row in volumes.values():
+            if len(row.charges) > 1:
+                continue  # only the worker knows which of several allocations has written
+            if thorough:
+                SIZES.measure(row)
+            elif row.incoming_at or row.pk in self._slow_volumes:
+                continue  # a service that moves is down while its last pass waits
+            elif not SIZES.measure(row, within_s=NUMBERS.volume_walk_s):
+                self._slow_volumes.add(row.pk)
+
+    def read_limits(self) -> list[DiskLimit]:
+        """Return what each limit leaves. The growth of a volume counts against all who may write to it."""
+        charges = charges_on(self.node)
+        usage = {writer: _read_usage(writer, charges.get(writer.pk, 0)) for writer in self._list_writers()}
+        limits = [NO_LIMIT, *self._read_offer_limit(usage)]
+        for writer, used in usage.items():
+            left = max(0, _subtract_headroom(most_of(writer).disk_bytes) - used)
+            reason = f"the disk limit of {writer} leaves room for {show_bytes(left)}; {RAISE}"
+            limits.append(DiskLimit(left, reason, f"allocation:{writer.pk}"))
+        if volume := self._load_volume():
+            if not usage:
+                limits += list_owner_limits(self.node, volume.owner)
+            if (
+                free := free_bytes(folder_of(settings.DMS_HOME.root, volume.folder, volume.name))
+            ) is not None:
+                left = max(0, free - NUMBERS.home_min_free_bytes)
+                reason = f"the disk of {self.node.name} has room for {show_bytes(left)}"
+                limits.append(DiskLimit(left, reason, f"disk:{self.node.pk}"))
+        return limits
+
+    def _read_offer_limit(self, usage: Mapping[Allocation, int]) -> Iterator[DiskLimit]:
+        """Yield what is left before `relieve_disk` ends an allocation that uses more than it has reserved."""
+        if onboarded(self.node) is None or (usage and not any(map(_may_exceed_reservation, usage))):
+            return
+        running = self._list_running()
+        if not any(map(_may_exceed_reservation, running)):
+            return
+        used = sum(usage[row] if row in usage else _read_last_sample(row) for row in running)
+        promised = min((writer.resources.disk_bytes - size for writer, size in usage.items()), default=0)
+        left = max(0, promised, _subtract_headroom(offered_disk_bytes(ledger(self.node))) - used)
+        reason = f"the work on {self.node.name} leaves room for {show_bytes(left)}"
+        yield DiskLimit(left, reason, f"offer:{self.node.pk}")
+
+    def _load_volume(self) -> Volume | None:
+        return Volume.objects.filter(pk=self.volume_id).first() if self.volume_id else None
+
+    def _list_running(self) -> list[Allocation]:
+        return list(
+            Allocation.objects.select_related("node").filter(node=self.node, status=Allocation.Status.RUNNING)
+        )
+
+    def _list_writers(self) -> list[Allocation]:
+        writers = Q(pk=self.allocation_id)
+        if volume := self._load_volume():
+            writers |= Q(pk__in=list(volume.charges))
+        return list(
+            Allocation.objects.select_related("node__identity")
+            .filter(writers)
+            .exclude(status__in=ALLOCATION_TERMINAL)
+        )
+
+
+def _may_exceed_reservation(allocation: Allocation) -> bool:
+    return most_of(allocation).disk_bytes > allocation.resources.disk_bytes
+
+
+def _subtract_headroom(limit: int) -> int:
+    return limit - min(limit // 100, HEADROOM_MAX_BYTES)
+
+
+def _read_usage(allocation: Allocation, in_volumes: int) -> int:
+    if not allocation.execution_id:
+        return in_volumes
+    try:
+        return measure_disk(allocation, in_volumes)
+    except ExecutorError:  # a volume takes files also while the engine is down
+        return max(in_volumes, _read_last_sample(allocation))
+
+
+def _read_last_sample(allocation: Allocation) -> int:
+    sample = allocation.samples.filter(attempt=allocation.attempt).order_by("-at").first()
+    return (sample.disk_used_bytes or 0) if sample else 0

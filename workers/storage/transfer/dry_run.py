@@ -1,0 +1,57 @@
+"""`volume sync --dry-run`: the comparison of a sync between two ends that can only be read."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import Literal, NamedTuple
+
+from workers.storage.transfer.listing import PIECE_BYTES, Entry
+from workers.storage.transfer.passes import BATCH_BYTES, Read, list_pieces
+from workers.storage.transfer.sync import LocalEnd, Sync
+
+
+class Change(NamedTuple):
+    """What a sync would do to a path."""
+
+    action: Literal["create", "update", "delete"]
+    path: str
+
+
+class DryRun(Sync):
+    """Lists the changes of a sync."""
+
+    def list_changes(self) -> Iterator[Change]:
+        """Yield them in the order in which the sync would make them."""
+        for end in (self._source, self._target):
+            end.ask(type(None), "begin", False)
+        for source, target in self._pairs():
+            if source and target:
+                if self._differs(source, target):
+                    yield Change("update", source.path)
+            elif source:
+                yield Change("create", source.path)
+            elif target:
+                yield Change("delete", target.path)
+
+    def _differs(self, source: Entry, target: Entry) -> bool:
+        if (source.kind, source.to, source.size) != (target.kind, target.to, target.size):
+            return True
+        if source.kind == "folder":  # its time changes with every file in it, which would only be noise
+            source = source._replace(mtime_ns=target.mtime_ns)
+        if self._attributes(source) != self._attributes(target):
+            return True
+        return not self._known.has(source, target) and self._content_differs(source, target)
+
+    def _content_differs(self, source: Entry, target: Entry) -> bool:
+        # In either direction this computer hashes, because a read-only end of release 0.4 can only compare.
+        local, remote = self._source, self._target
+        if not isinstance(local, LocalEnd):
+            local, remote = remote, local
+        pieces = ((source.path, piece.number, piece.length) for piece in list_pieces(source, target))
+        while batch := list(itertools.islice(pieces, BATCH_BYTES // PIECE_BYTES)):
+            _, sums = local.ask(type(None), "sums", batch)
+            reads, _ = remote.ask(list[Read | None], "read", [(*piece, True) for piece in batch], body=sums)
+            if any(read is None or read.runs for read in reads):
+                return True
+        return False
