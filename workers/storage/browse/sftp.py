@@ -20,7 +20,7 @@ from typing import IO, Final
 
 from workers.storage.browse.account import table
 from workers.storage.browse.space import Space
-from workers.storage.browse.tree import FOLDER, MODE_BITS, Fault, FolderEntry, Tree
+from workers.storage.browse.tree import FOLDER, LINKS_MAX, MODE_BITS, Fault, FolderEntry, Tree
 
 INIT, VERSION, STATUS, HANDLE, DATA, NAME, ATTRS, EXTENDED, EXTENDED_REPLY = 1, 2, *range(101, 106), 200, 201
 OK, EOF, NO_SUCH_FILE, DENIED, FAILURE, BAD_MESSAGE, UNSUPPORTED = *range(6), 8
@@ -29,9 +29,11 @@ READS, WRITES, APPENDS, CREATES, TRUNCATES, EXCLUSIVE = (1 << bit for bit in ran
 PACKET_MAX_BYTES: Final = 256 << 10
 DATA_MAX_BYTES: Final = PACKET_MAX_BYTES - 1_024
 HANDLES_MAX: Final = 512
+NAME_MAX_CHARS: Final = 256
 NAMES_AT_ONCE: Final = 100
+HALF_YEAR_S: Final = 365 * 86_400 // 2
 CODES: Final = {
-    **dict.fromkeys((errno.ENOENT, errno.ENOTDIR, "not_found"), NO_SUCH_FILE),
+    **dict.fromkeys((errno.ENOENT, errno.ENOTDIR, "no_user"), NO_SUCH_FILE),
     **dict.fromkeys((errno.EACCES, errno.EPERM, errno.EROFS, "closed"), DENIED),
 }
 # The type of an answer, and what follows its number. None says that all is well.
@@ -101,13 +103,17 @@ class Server:
             "hardlink@openssh.com": (b"1", self._hard_link),
             "fsync@openssh.com": (b"1", lambda request: os.fsync(self._handle(request))),
             "limits@openssh.com": (b"1", _limits),
+            "lsetstat@openssh.com": (b"1", self._set_without_following),
+            "expand-path@openssh.com": (b"1", self._expand_path),
+            "users-groups-by-id@openssh.com": (b"1", self._look_up_names),
+            "copy-data": (b"1", self._copy_data),
         }
         self._requests: dict[int, Callable[[Request], Answer]] = {
             3: self._open,
             4: self._close,
             5: self._read,
             6: self._write,
-            7: lambda request: (ATTRS, _attributes(self._existing(request, follow=False).status)),
+            7: self._stat_without_following,
             8: lambda request: (ATTRS, _attributes(os.fstat(self._handle(request)))),
             9: self._set_by_name,
             10: lambda request: self._set(f"/proc/self/fd/{self._handle(request)}", request.attributes()),
@@ -116,7 +122,7 @@ class Server:
             13: self._remove,
             14: self._make_folder,
             15: self._remove_folder,
-            16: lambda request: _name(posixpath.normpath("/" + self._path(request).lstrip("/"))),
+            16: lambda request: _name(self._resolve_links(self._path(request))),
             17: lambda request: (ATTRS, _attributes(self._existing(request).status)),
             18: self._rename,
             19: self._read_link,
@@ -146,6 +152,8 @@ class Server:
             with self._whole.again() as self._tree:
                 return self._requests.get(kind, _unknown)(request) or _status(OK, "")
         except Fault as fault:
+            if fault.code == "not_found":  # the client adds the path
+                return _status(NO_SUCH_FILE, "No such file")
             return _status(CODES.get(fault.code, FAILURE), str(fault))
         except OSError as fault:
             return _status(CODES.get(fault.errno or 0, FAILURE), fault.strerror or "")
@@ -155,8 +163,53 @@ class Server:
     def _path(self, request: Request) -> str:
         return posixpath.join(self._home, request.text())
 
+    def _resolve_links(self, path: str) -> str:
+        """Return an absolute path without links and dots. Only its last step may be missing."""
+        self._tree.find(path)
+        resolved, steps, links = "/", path.split("/"), 0
+        while steps:
+            candidate = posixpath.normpath(posixpath.join(resolved, steps.pop(0)))
+            with self._whole.again() as tree:
+                entry = tree.find(candidate, follow=False)
+                if entry.kind != "link":
+                    resolved = candidate
+                    continue
+                target = os.readlink(entry.name, dir_fd=entry.folder)  # noqa: PTH115
+            if (links := links + 1) > LINKS_MAX:  # the workload may change them meanwhile
+                raise Fault("not_found", f"{path} leads through too many links")
+            if target.startswith("/"):
+                resolved = "/"
+            steps[:0] = target.split("/")
+        return resolved
+
+    def _expand_path(self, request: Request) -> Answer:
+        path, home = request.text(), self._home
+        if path.startswith("~"):
+            user, _, path = path[1:].partition("/")
+            homes = {row[0]: row[5] for row in table(self._tree, "/etc/passwd") if row[5:]} | {"": home}
+            if user not in homes:
+                raise Fault("no_user", "no such user")
+            path, home = path.lstrip("/"), homes[user]
+        return _name(self._resolve_links(posixpath.join(home, path)))
+
+    def _look_up_names(self, request: Request) -> Answer:
+        answer = b""
+        for names in (self._users, self._groups):
+            ids = struct.iter_unpack(">I", request.data())
+            answer += _string(_texts(*(names.get(number, "")[:NAME_MAX_CHARS] for (number,) in ids)))
+        return EXTENDED_REPLY, answer
+
     def _existing(self, request: Request, *, follow: bool = True) -> FolderEntry:
-        return self._tree.existing(self._path(request), follow=follow)
+        path = self._path(request)
+        entry = self._tree.existing(path, follow=follow)
+        _require_folder_for_slash(path, entry)
+        return entry
+
+    def _stat_without_following(self, request: Request) -> Answer:
+        path = self._path(request)
+        entry = self._tree.existing(path, follow=path.endswith("/"))
+        _require_folder_for_slash(path, entry)
+        return ATTRS, _attributes(entry.status)
 
     def _new(self, request: Request) -> FolderEntry:
         return self._tree.find(self._path(request), follow=False)
@@ -176,6 +229,8 @@ class Server:
     def _open(self, request: Request) -> Answer:
         path, wanted, mode = self._path(request), request.number(), request.attributes().mode
         place = self._tree.find(path) if wanted & CREATES else self._tree.existing(path)
+        if path.endswith("/"):
+            raise Fault("not_a_file", f"{path} names a folder")
         flags = {WRITES: os.O_WRONLY, READS | WRITES: os.O_RDWR}.get(wanted & (READS | WRITES), os.O_RDONLY)
         flags |= (os.O_APPEND if wanted & APPENDS else 0) | (os.O_TRUNC if wanted & TRUNCATES else 0)
         if place.status is None or wanted & EXCLUSIVE:
@@ -201,7 +256,19 @@ class Server:
         return (DATA, _string(data)) if data else _status(EOF, "")
 
     def _write(self, request: Request) -> None:
-        handle, offset, data = self._handle(request), request.number(">Q"), request.data()
+        self._write_at(self._handle(request), request.number(">Q"), request.data())
+
+    def _copy_data(self, request: Request) -> None:
+        source, start, length = self._handle(request), request.number(">Q"), request.number(">Q")
+        target, offset = self._handle(request), request.number(">Q")
+        if os.path.sameopenfile(source, target):
+            raise Fault("failed", "a file cannot be copied onto itself")
+        end = start + length if length else os.fstat(source).st_size
+        while start < end and (data := os.pread(source, min(end - start, DATA_MAX_BYTES), start)):
+            self._write_at(target, offset, memoryview(data))
+            start, offset = start + len(data), offset + len(data)
+
+    def _write_at(self, handle: int, offset: int, data: memoryview) -> None:
         self._space.take(_estimate_growth(handle, offset, len(data)), handle)
         while data:
             written = os.pwrite(handle, data, offset)
@@ -210,6 +277,19 @@ class Server:
     def _set_by_name(self, request: Request) -> None:
         with self._existing(request).pinned() as path:
             self._set(path, request.attributes())
+
+    def _set_without_following(self, request: Request) -> None:
+        entry, wanted = self._existing(request, follow=False), request.attributes()
+        if entry.kind != "link":
+            with entry.pinned() as path:
+                self._set(path, wanted)
+            return
+        if wanted.size is not None or wanted.mode is not None:
+            raise Fault("failed", "a link has no size or mode to set")
+        if wanted.times:
+            os.utime(entry.name, wanted.times, dir_fd=entry.folder, follow_symlinks=False)
+        if wanted.owner:
+            os.chown(entry.name, *wanted.owner, dir_fd=entry.folder, follow_symlinks=False)
 
     def _set(self, path: str, wanted: Attributes) -> None:
         if wanted.size is not None:
@@ -234,14 +314,15 @@ class Server:
     def _open_folder(self, request: Request) -> Answer:
         place = self._existing(request)
         answer = self._opened(handle := os.open(place.name, FOLDER, dir_fd=place.folder))
-        self._names[handle] = iter([".", *os.listdir(handle)])  # noqa: PTH208
+        self._names[handle] = iter([".", "..", *os.listdir(handle)])  # noqa: PTH208
         return answer
 
     def _read_folder(self, request: Request) -> Answer:
         handle, found = self._handle(request), []
         for name in itertools.islice(self._names.get(handle, ()), NAMES_AT_ONCE):
             with suppress(FileNotFoundError):  # it has just been deleted
-                status = os.lstat(name, dir_fd=handle)
+                above_root = name == ".." and os.path.sameopenfile(handle, self._whole.root)
+                status = os.lstat("." if above_root else name, dir_fd=handle)
                 found.append(_texts(name, self._line(name, status)) + _attributes(status))
         return (NAME, struct.pack(">I", len(found)) + b"".join(found)) if found else _status(EOF, "")
 
@@ -251,7 +332,10 @@ class Server:
             self._users.get(status.st_uid, status.st_uid),
             self._groups.get(status.st_gid, status.st_gid),
         )
-        changed = time.strftime("%b %e %H:%M", time.gmtime(_seconds(status.st_mtime)))
+        recent = 0 <= time.time() - status.st_mtime < HALF_YEAR_S
+        changed = time.strftime(
+            "%b %e %H:%M" if recent else "%b %e  %Y", time.gmtime(_seconds(status.st_mtime))
+        )
         mode = stat.filemode(status.st_mode)
         return f"{mode} {status.st_nlink:4} {user:<8} {group:<8} {status.st_size:8} {changed} {name}"
 
@@ -270,7 +354,9 @@ class Server:
         os.rmdir(place.name, dir_fd=place.folder)
 
     def _rename(self, request: Request, *, replaces: bool = False) -> None:
-        old, new = self._existing(request, follow=False), self._new(request)
+        old, path = self._existing(request, follow=False), self._path(request)
+        _require_folder_for_slash(path, old)
+        new = self._tree.find(path, follow=False)
         if new.status and not replaces:
             raise Fault("exists", "the new name exists")
         os.rename(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder)
@@ -309,6 +395,12 @@ def _estimate_growth(handle: int, offset: int, length: int) -> int:
     holes = max(0, status.st_size - status.st_blocks * 512)
     overlap = max(0, min(length, status.st_size - offset))
     return max(0, offset + length - status.st_size) + min(holes, overlap)
+
+
+def _require_folder_for_slash(path: str, entry: FolderEntry) -> None:
+    """Refuse a trailing slash on anything but a folder, as the kernel does. A `Tree` ignores it."""
+    if path.endswith("/") and entry.kind != "folder":
+        raise Fault("not_found", f"{path} is no folder")
 
 
 def _limits(request: Request) -> Answer:

@@ -30,6 +30,11 @@ NAMES = [
     b"far",
     b"a\0",
     b"hardlink@openssh.com",
+    b"lsetstat@openssh.com",
+    b"expand-path@openssh.com",
+    b"users-groups-by-id@openssh.com",
+    b"copy-data",
+    b"~/up",
 ]
 STRINGS = st.sampled_from(NAMES).map(lambda name: struct.pack(">I", len(name)) + name)
 NUMBERS = st.sampled_from([0, 1, 4, 0x1B, 2**32 - 1]).map(lambda number: struct.pack(">I", number))
