@@ -41,6 +41,7 @@ from deployments.models import (
     Secret,
     ServiceToken,
     Sharing,
+    SshLogin,
     SubnetClient,
     Update,
     Version,
@@ -291,6 +292,15 @@ class ExecSessionAdmin(ReadOnlyAdmin):
     def command_line(self, row: ExecSession) -> str:
         """Return the command as people type it."""
         return shlex.join(map(str, row.command or ()))
+
+
+@admin.register(SshLogin)
+class SshLoginAdmin(ReadOnlyAdmin):
+    """People whose ssh sessions may have left processes in an allocation."""
+
+    list_display = ["allocation", "owner", "user", "revoked"]
+    list_select_related = ["allocation", "owner"]
+    search_fields = ["allocation__id", "owner__name"]
 
 
 @admin.register(WebAddress)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import SshCommand
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
@@ -69,7 +70,8 @@ class Terminal(Protocol):
     """A command that runs inside an allocation, with its input and output. Every call may block: use a thread.
 
     Without a TTY, stdout and stderr are separate; with one, everything is stdout. Any thread may call `close` at any
-    time and more than once: it wakes the other threads and ends all processes of the command's session.
+    time and more than once: it wakes the other threads and ends all processes of the command's session. An ssh session
+    is only hung up.
     """
 
     handle: str
@@ -116,6 +118,11 @@ class Command:
     room: tuple[int, str] | None = None
     # The socket of that node at which the upload reserves its space.
     space_socket: str = ""
+
+    @property
+    def ssh(self) -> SshCommand | None:
+        """What an ssh client has asked for; None for any other command."""
+        return SshCommand.parse(self.argv)
 
 
 class Unopened(Refusal):

@@ -134,6 +134,11 @@ RULES: list[Rule] = [
         most=NUMBERS.exec_sessions_kept,
         only=Q(ended_at__isnull=False),
     ),
+    Follows(
+        model="deployments.SshLogin",
+        why="one for each person, token and user, while the attempt runs",
+        parent="deployments.Allocation",
+    ),
     Stays(
         model="deployments.WebAddress",
         why="one for each port that somebody opened; nobody else may get the name, because browsers keep data for it",

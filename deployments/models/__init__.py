@@ -28,7 +28,7 @@ from deployments.models.deployment import (
     Deployment,
     DeploymentEvent,
 )
-from deployments.models.exec import ExecSession
+from deployments.models.exec import ExecSession, SshLogin
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
@@ -93,6 +93,7 @@ __all__ = [
     "Share",
     "Sharing",
     "Sleep",
+    "SshLogin",
     "Statement",
     "Subnet",
     "SubnetClient",

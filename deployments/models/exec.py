@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import uuid
+
 from django.db import models
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.access.exec.rules import SSH_MARKER_PREFIX
 
 
 class ExecSession(models.Model):
@@ -72,3 +75,32 @@ class ExecSession(models.Model):
     def where(self) -> str:
         """The id of the allocation, or the name of the volume."""
         return self.allocation_id or f"volume {self.volume}"
+
+
+class SshLogin(models.Model):
+    """All ssh sessions of one person, API token and user in one attempt of an allocation.
+
+    Their processes may outlive them, and inherit the variable `marker`. The row is written before the first session
+    starts. It is deleted when the attempt has ended, or when it is revoked and its processes have been killed.
+    """
+
+    id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
+    allocation = models.ForeignKey(
+        "deployments.Allocation", on_delete=models.CASCADE, related_name="ssh_logins"
+    )
+    execution_id = models.CharField(max_length=80, help_text="The attempt that its processes run in.")
+    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="ssh_logins")
+    from_peer = models.BooleanField(default=False, help_text="The owner is another site.")
+    token_key = models.CharField(
+        max_length=64, blank=True, help_text="The key of the API token, if one was used."
+    )
+    user = models.CharField(max_length=64, blank=True, help_text="The user inside; empty: the workload's.")
+    revoked = models.BooleanField(default=False, help_text="Its processes are to be killed.")
+
+    def __str__(self) -> str:
+        return f"ssh login of {self.owner} in {self.allocation_id}"
+
+    @property
+    def marker(self) -> str:
+        """The name of the variable that its processes have."""
+        return f"{SSH_MARKER_PREFIX}{self.id.hex}"

@@ -11,6 +11,7 @@ from django.db.models.signals import post_delete
 from django.dispatch import receiver
 
 from capabilities.models import Identity, TeamMembership
+from deployments.access.exec.ssh_logins import recheck_ssh_logins
 from node.pages.live import account_group, changed
 
 
@@ -18,6 +19,7 @@ def account_changed(user_pk: int | None) -> None:
     """Announce after the commit that the logins or rights of an account have changed."""
     if user_pk is not None:
         changed(account_group(user_pk))
+        recheck_ssh_logins([user_pk])
 
 
 def identity_changed(identity: Identity) -> None:

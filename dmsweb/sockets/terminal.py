@@ -23,7 +23,7 @@ import json
 import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import parse_qs
@@ -35,8 +35,10 @@ from django.db import connections
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.messages import SIZE_MAX
+from deployments.access.exec.selectors import AllocationEnded, find_stop_reason
 from deployments.access.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
-from deployments.entry.checks import exec_refused
+from deployments.access.exec.ssh_logins import mark_command, remember_ssh_login
+from deployments.entry.checks import exec_refused, is_ssh_login_revoked
 from deployments.outside import OUTSIDE, Terminal, Unopened
 from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
@@ -91,6 +93,8 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         except Refusal as refusal:
             await self._refuse(refusal)
             return
+        # This comes before the check, so that no revocation falls between the two.
+        self.ssh_login = await database_sync_to_async(remember_ssh_login)(self.session, who.identity)
         self.look = look_at(who, partial(exec_refused, session=self.session))
         lost = await self.look()
         if lost is not None:
@@ -114,7 +118,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         try:
             terminal = await self._open()
             async with watched(self.look, [who.user], NUMBERS.exec_recheck_s):
-                code = await self._carry(terminal)
+                code = await (self._carry_ssh(terminal) if self.ssh_login else self._carry(terminal))
             reason = ""
             if code >= 128 and not await in_thread(_alone, self._runs):
                 reason = "allocation_ended"
@@ -140,12 +144,18 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     async def _finish(self, code: int | None, reason: str) -> None:
         if self.terminal is not None:
             try:
-                await in_thread(self.terminal.close)
+                await in_thread(_alone, self._close_terminal, self.terminal, code is None)
             except Exception as error:  # noqa: BLE001 - the end must be recorded even if the engine fails
                 logger.warning("closing the terminal of session %s: %s", self.session.pk, error)
         await database_sync_to_async(exec_end)(
             self.session, exit_code=code, reason=reason, bytes_in=self.bytes_in, bytes_out=self.bytes_out
         )
+
+    def _close_terminal(self, terminal: Terminal, interrupted: bool) -> None:
+        with closing(terminal):
+            # Closing only hangs an ssh session up, and a revocation must not wait for a worker.
+            if interrupted and self.ssh_login and is_ssh_login_revoked(self.ssh_login):
+                terminal.signal("KILL")
 
     async def _open(self) -> Terminal:
         source = OUTSIDE.terminals
@@ -157,7 +167,10 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             if session.volume_id
             else partial(source.open, session.allocation_id)
         )
-        opening = asyncio.ensure_future(in_thread(_alone, begin, command_of(session)))
+        command = command_of(session)
+        if self.ssh_login:
+            command = await database_sync_to_async(mark_command)(command, self.ssh_login)
+        opening = asyncio.ensure_future(in_thread(_alone, begin, command))
         try:
             terminal: Terminal = await asyncio.shield(opening)
             self.terminal = terminal
@@ -180,6 +193,25 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             }
         )
         return terminal
+
+    async def _carry_ssh(self, terminal: Terminal) -> int:
+        """Like `_carry`, but raise Refusal if the site has killed the command: a bare 137 reads as lack of memory."""
+        try:
+            code = await self._carry(terminal)
+        except Exception:
+            await self._require_not_stopped()  # this site knows the reason better than a provider
+            raise
+        if code >= 128:
+            await self._require_not_stopped()
+            if not await in_thread(_alone, self._runs):
+                raise AllocationEnded
+        return code
+
+    async def _require_not_stopped(self) -> None:
+        if refusal := await self.look():
+            raise refusal
+        if reason := await database_sync_to_async(find_stop_reason)(self.session):
+            raise AllocationEnded(reason)
 
     async def _carry(self, terminal: Terminal) -> int:
         """Pass on input and output until the command ends; raise Refusal if something else ends the session."""

@@ -81,6 +81,18 @@ def listens(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def list_processes(site, deployment):
+    return site.cli("exec", deployment, "--", "ps").stdout
+
+
+def stop_is_explained(site, computer, deployment):
+    with computer.started("ssh", f"{deployment[:12]}.dms", "echo in; sleep 600") as session:
+        assert session.stdout.readline() == b"in\n"
+        site.cli("stop", deployment)
+        assert session.wait(timeout=60) == 255
+        assert b"shutdown asked for by" in session.stderr.read()
+
+
 def commands_work(computer, host):
     done = computer.run("ssh", host, "cat; echo b >&2; exit 7", stdin=BLOB, code=7)
     assert (done.stdout == BLOB, done.stderr) == (True, b"b\n")
@@ -270,10 +282,25 @@ def test_a_guest_with_only_a_login_gets_in_until_the_share_ends(site, box, tmp_p
     site.cli("share", box, "gus", "--may", "see")
     assert b"may not" in computer.run("ssh", host, "true", code=255).stderr
     site.cli("share", box, "gus", "--may", "manage")
-    with computer.started("ssh", host, "echo in; sleep 600") as session:
+    computer.run("ssh", host, "setsid sleep 7001 >/dev/null 2>&1 &")
+    site.cli("ssh", box, "--", "sleep 7002 >/dev/null 2>&1 &")
+    assert "sleep 7001" in list_processes(site, box)
+    with computer.started("ssh", host, "trap '' HUP; echo in; sleep 7001") as session:
         assert session.stdout.readline() == b"in\n"
         site.cli("share", box, "gus", "--stop")
         assert session.wait(timeout=60) == 255
+    wait_for(
+        lambda: "sleep 7001" not in list_processes(site, box),
+        what="the end of the guest's jobs",
+        timeout_s=60,
+    )
+    assert "sleep 7002" in list_processes(site, box)
+
+
+def test_session_is_told_that_its_deployment_was_stopped(site, computer):
+    deployment = deploy(site, ensemble(STAYS))
+    reached(site, deployment, "Running")
+    stop_is_explained(site, computer, deployment)
 
 
 def test_a_name_is_never_run_by_the_shell(computer):

@@ -17,7 +17,9 @@ from tests.e2e.test_ssh import (
     copies_work,
     debian_image,
     forwards_work,
+    list_processes,
     rsync_and_git_work,
+    stop_is_explained,
 )
 from tests.integration.test_across import WEB, deploy, peer_of, where, written
 from tests.integration.test_transfers import folders
@@ -65,6 +67,25 @@ def test_ssh_scp_sftp_and_forwards_work(bed: Bed, echo: str, tmp_path: Path) -> 
     computer = Computer.of(bed.sites[0], tmp_path)
     for works in (commands_work, copies_work, forwards_work):
         works(computer, f"{echo[:12]}.dms")
+
+
+def test_ssh_job_survives_until_a_revocation_and_a_stop_is_explained(bed: Bed, tmp_path: Path) -> None:
+    home, provider = bed.sites
+    node = {"allocations": ["web"], "peer": peer_of(provider)}
+    tree = {"version": "V1", "allocations": {"web": WEB}, "nodes": {"n": node}}
+    deployment = deploy(home, written(tmp_path, tree))["id"]
+    home.cli("user", "add", "gus", "--role", "deployer")
+    home.cli("share", deployment, "gus", "--may", "use")
+    guest = Computer.of(home, tmp_path)
+    guest.environment |= {"DMS_URL": home.url, "DMS_TOKEN": home.json("user", "token", "gus")["token"]}
+    line = "n=700; sleep ${n}2 & trap '' HUP; echo in; sleep ${n}1"
+    with guest.started("ssh", f"{deployment[:12]}.dms", line) as session:
+        assert session.stdout.readline() == b"in\n"
+    wait_for(lambda: "sleep 7002" not in list_processes(home, deployment), what="the hangup", timeout_s=60)
+    assert "sleep 7001" in list_processes(home, deployment)
+    home.cli("share", deployment, "gus", "--stop")
+    wait_for(lambda: "sleep 7001" not in list_processes(home, deployment), what="the kill", timeout_s=60)
+    stop_is_explained(home, Computer.of(home, tmp_path), deployment)
 
 
 def test_rsync_and_git_work_with_debians_programs(bed: Bed, tmp_path: Path) -> None:

@@ -15,15 +15,18 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
+from deployments.access.exec.rules import SshCommand
 from deployments.outside import Command, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
+from tests.support import programs
 from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.terminal import DockerTerminal
 from workers.executors.process.terminal import ProcessTerminal, environment_inside
+from workers.executors.ssh_scripts import build_kill_argv
 
 LIVES = ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done")
 BLOB_BYTES = 4 << 20
@@ -168,6 +171,75 @@ def test_closing_ends_everything_of_the_session(place: Place, tty: bool) -> None
     assert not reader.is_alive()
     wait_for(lambda: "sleep 100" not in place.processes(), what="the end of what was started")
     terminal.close()
+
+
+@pytest.mark.parametrize("tty", [True, False])
+def test_closing_ssh_only_hangs_up_and_survivors_are_killed_by_their_marker(place: Place, tty: bool) -> None:
+    def start(line: str, marker: str) -> Terminal:
+        return place.open(Command(argv=SshCommand(f"n=100; {line}", variables={marker: "1"}).argv, tty=tty))
+
+    def sleeping() -> set[int]:
+        processes = place.processes()
+        return {number for number in range(1, 5) if f"sleep 100{number}" in processes}
+
+    terminals = [
+        start("(trap '' HUP; env -i sleep ${n}1 & sleep ${n}2) & sleep ${n}3", "DMS_SSH_a"),
+        start("trap '' HUP; exec sleep ${n}4 >/dev/null 2>&1 </dev/null", "DMS_SSH_b"),
+    ]
+    wait_for(lambda: sleeping() == {1, 2, 3, 4}, what="all jobs")
+    for terminal in terminals:
+        reader = threading.Thread(target=terminal.read)
+        reader.start()
+        terminal.close()
+        reader.join(10)
+        assert not reader.is_alive()
+    wait_for(lambda: 3 not in sleeping(), what="the end of the foreground job")
+    assert sleeping() == {1, 2, 4}
+    assert run(place, *build_kill_argv("DMS_SSH_a")) == (b"", b"", 0)
+    assert sleeping() == {4}
+
+
+@pytest.mark.parametrize("tty", [True, False])
+def test_ssh_of_a_dead_web_process_is_hung_up_from_within(rig: Rig, tty: bool) -> None:
+    name = rig.start(*LIVES)
+    line = "n=100; (trap '' HUP; sleep ${n}1) & sleep ${n}2; true"
+    terminal = rig.docker.open_terminal(name, Command(argv=SshCommand(line).argv, tty=tty))
+
+    def list_processes() -> bytes:
+        return finish(rig.docker.open_terminal(name, Command(argv=("ps",))))[0]
+
+    wait_for(lambda: list_processes().count(b"sleep 100") == 2, what="both jobs")
+    rig.docker.end_terminal(name, terminal.handle)
+    wait_for(lambda: b"sleep 1002" not in list_processes(), what="the end of the foreground job")
+    assert b"sleep 1001" in list_processes()
+    terminal.close()
+
+
+@pytest.fixture(scope="module", params=["bash", "dash", "busybox"])
+def profile_image(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """An image with one shell, its own PATH and HOME, and an /etc/profile that overwrites PATH as Debian's does."""
+    require("docker")
+    require("busybox")
+    folder = tmp_path_factory.mktemp("image")
+    (folder / "profile").write_text("PATH=/first/bin:/usr/local/bin:/bin\n")
+    (folder / ".profile").write_text("PATH=~/bin:$PATH\n")
+    dockerfile = (
+        f"COPY profile .profile /etc/\nRUN ln -sf /usr/bin/{request.param} /bin/sh\n"
+        "ENV PATH=/venv/bin:/usr/bin:/bin HOME=/etc\n"
+    )
+    with programs.image(f"dms-test/profile-{uuid.uuid4().hex}:1", folder, dockerfile, request.param) as tag:
+        yield tag
+
+
+def test_ssh_login_shell_keeps_path_and_home_of_the_image(profile_image: str, rig: Rig) -> None:
+    name = rig.start(*LIVES, params={"image": profile_image})
+    path = "/etc/bin:/first/bin:/venv/bin:/usr/bin:/bin:/usr/local/bin"
+    for tty, user in ((True, "nobody"), (False, "4242")):
+        terminal = rig.docker.open_terminal(name, Command(argv=SshCommand().argv, tty=tty, user=user))
+        terminal.write(b'echo "<$USER $LANG $PWD $PATH$ENV>"; exit 3\n')
+        out, err, code = finish(terminal)
+        assert f"<{user} C.UTF-8 /etc {path}>" in out.decode()
+        assert (err, code) == (b"", 3)
 
 
 def test_nothing_is_gained_by_going_in(place: Place) -> None:

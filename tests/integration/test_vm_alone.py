@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.exec.rules import LOGIN
+from deployments.access.exec.rules import SshCommand
 from deployments.outside import Command
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
@@ -50,7 +50,7 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
         assert (command.read(), command.read(), command.wait()) == (("stdout", b"Linux\n"), None, 0)
         for refused, why in (
             (Command(argv=("id",), user="ann"), "as root"),
-            (Command(argv=LOGIN), "own SSH"),
+            (Command(argv=SshCommand().argv), "own SSH"),
         ):
             with pytest.raises(ExecutorError, match=why):
                 executor.open_terminal(name, refused)

@@ -68,6 +68,7 @@ GROUPS = {
             "dropbear": "dropbear-bin",
             "/usr/lib/openssh/sftp-server": "openssh-sftp-server",
             "rsync": "rsync",
+            "sshd": "openssh-server",
             "sshfs": "sshfs",
         }
     ),

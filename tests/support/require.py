@@ -286,6 +286,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "xz": _program("xz", package="xz-utils"),
     "zstd": _program("zstd", package="zstd"),
     "ssh": _program("ssh", package="openssh-client"),
+    "sshd": _file("/usr/sbin/sshd", package="openssh-server"),
     "rsync": _program("rsync", package="rsync"),
     "sshfs": _program("sshfs", package="sshfs"),
     "root": _root,

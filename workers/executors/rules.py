@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 
 from deployments.outside import Command
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.ssh_scripts import build_start_argv
 
 SHELL = ("/bin/sh", "-c", "if command -v bash >/dev/null 2>&1; then exec bash; else exec sh; fi")
 MARK = "DMS_EXEC"
@@ -16,6 +17,8 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 def argv_of(command: Command) -> list[str]:
     """Return the words of the command, or those of a shell when it has none."""
+    if ssh := command.ssh:
+        return build_start_argv(ssh)
     return list(command.argv or SHELL)
 
 
@@ -30,6 +33,10 @@ def additions(command: Command, present: Iterable[str], mark: str) -> dict[str, 
         added["TERM"] = command.term
         if not {"LANG", "LC_ALL", "LC_CTYPE"} & set(present):
             added["LANG"] = "C.UTF-8"
+    if ssh := command.ssh:
+        added |= ssh.variables
+        if ssh.agent_socket:
+            added["SSH_AUTH_SOCK"] = ssh.agent_socket
     return added
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from workers.executors import syscalls
@@ -57,6 +58,17 @@ def send(leader: int, number: int) -> bool:
         finally:
             os.close(handle)
     return sent
+
+
+def hang_up(leader: int, *, tty: bool) -> None:
+    """Tell a session that its connection is gone, and kill nothing. PermissionError when not permitted.
+
+    With a terminal only the leader is signalled, as by the kernel: a shell passes SIGHUP on to the jobs that it has not
+    disowned. Without one, its process group is: an engine goes on reading the output, so no SIGPIPE would end a writer.
+    """
+    with suppress(ProcessLookupError):
+        for number in (signal.SIGHUP, signal.SIGCONT):
+            os.kill(leader if tty else -leader, number)
 
 
 def end(leader: int, within_s: float = 5.0) -> bool:

@@ -49,6 +49,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "sites": every("workers.tasks.sites.sweep", NUMBERS.sites_sweep_s, "network"),
     "remote-stats": every("workers.tasks.streams.sample", NUMBERS.allocation_sample_s, "network"),
     "remote-logs": every("workers.tasks.streams.logs", NUMBERS.remote_logs_look_s, "network"),
+    "ssh-logins": every("workers.tasks.streams.ssh_logins", NUMBERS.socket_recheck_s, "network"),
     "remote-volumes": every("workers.tasks.volumes.known", NUMBERS.volume_remote_s, "network"),
     "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
     "volume-backups": every("workers.tasks.transfers.backups", NUMBERS.volume_remote_s, "network"),

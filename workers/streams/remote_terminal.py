@@ -54,6 +54,8 @@ class Link(Protocol):
 def open_remote(target: Allocation | Volume, command: Command) -> RemoteTerminal:
     """Run `command` on the node or site of an allocation or a volume; Unopened says why that is not possible."""
     kind = TurnTerminal if command.files in COPYING else RemoteTerminal
+    if command.ssh:
+        kind = SshTerminal
     try:
         if target.node.site:
             terminal = kind(_socket_to(target, command), "the site that runs it")
@@ -242,6 +244,17 @@ class RemoteTerminal:
         """Close the socket, so that the other side ends the command."""
         self._end("it was closed")
         self._socket.close()
+
+
+class SshTerminal(RemoteTerminal):
+    """For an ssh session, whose client is told why the other side has ended it."""
+
+    def wait(self) -> int:
+        """Return the exit code; Refusal when there is none."""
+        try:
+            return super().wait()
+        except ConnectionLost as error:
+            raise Refusal("connection_lost", str(error), status=409) from None
 
 
 class TurnTerminal(RemoteTerminal):

@@ -1,4 +1,7 @@
-"""Tasks for allocations that run elsewhere, on the queue `network`: sample their use, store their logs and results."""
+"""Tasks for allocations that run elsewhere, on the queue `network`: sample their use, store their logs and results.
+
+The processes of revoked ssh logins are ended from here, too, because that may need another site.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,8 @@ from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
 from workers.storage.files.results import KEEP_RESULTS
 from workers.storage.site import ended
+from workers.streams.ssh_logins import end_revoked_ssh_logins
+from workers.streams.terminals import AllocationTerminals
 
 KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)
@@ -77,3 +82,10 @@ def logs() -> None:
 def sample() -> None:
     """Ask other sites what the allocations of this site use there."""
     RemoteSampler().turn()
+
+
+@shared_task
+@alone
+def ssh_logins() -> None:
+    """Kill what revoked ssh logins have left running."""
+    end_revoked_ssh_logins(AllocationTerminals())

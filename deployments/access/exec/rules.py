@@ -1,16 +1,20 @@
-"""The texts for a command and its end, for the timeline and the audit log."""
+"""The form of an ssh command, and the texts for a command and its end in the timeline and the audit log."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
 
 SHELL_WORD = "(shell)"
 TIMELINE_CHARS = 160
 AUDIT_CHARS = 4_000
 # The end of the names under which OpenSSH reaches deployments.
 SSH_SUFFIX = ".dms"
-# Begins a session as an SSH server does: in the home folder, with the best shell. The next word is the agent's socket.
+SSH_MARKER_PREFIX = "DMS_SSH_"
+# These words mark an ssh session between releases, so they must not change. Release 0.4 runs them; later nodes run
+# `workers.executors.ssh_scripts` in their place.
 LOGIN = (
     "/bin/sh",
     "-c",
@@ -21,17 +25,53 @@ LOGIN = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class SshCommand:
+    """What an ssh client asks for. Without a `line`, that is a login shell."""
+
+    line: str | None = None
+    agent_socket: str = ""
+    variables: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def argv(self) -> tuple[str, ...]:
+        """The words that stand for it in a request: `[env NAME=VALUE...] LOGIN SOCKET [-c LINE]`."""
+        assignments = [f"{name}={value}" for name, value in self.variables.items()]
+        prefix = ("env", *assignments) if assignments else ()
+        arguments = () if self.line is None else ("-c", self.line)
+        return (*prefix, *LOGIN, self.agent_socket, *arguments)
+
+    @classmethod
+    def parse(cls, argv: Sequence[str]) -> SshCommand | None:
+        """Return the ssh command with these words, or None for any other command."""
+        variables: dict[str, str] = {}
+        if argv and argv[0] == "env":
+            assignments = list(takewhile(lambda word: "=" in word, argv[1:]))
+            variables = dict(word.split("=", 1) for word in assignments)
+            argv = argv[1 + len(assignments) :]
+        # The audit log leaves the variables out, so none may be one that changes what runs.
+        harmless = all(is_locale_variable(name) or name.startswith(SSH_MARKER_PREFIX) for name in variables)
+        if harmless and tuple(argv[: len(LOGIN)]) == LOGIN:
+            match argv[len(LOGIN) :]:
+                case [agent_socket]:
+                    return cls(None, agent_socket, variables)
+                case [agent_socket, "-c", line]:
+                    return cls(line, agent_socket, variables)
+        return None
+
+
+def is_locale_variable(name: str) -> bool:
+    """Say whether a client may set this variable. Debian's sshd accepts the same ones."""
+    return name == "LANG" or (name.startswith("LC_") and name.isidentifier())
+
+
 def printable(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
     """Return the command as one line, quoted for a shell, without characters that could control a terminal."""
     if not command:
         return SHELL_WORD
     text = shlex.join(command)
-    if tuple(command[: len(LOGIN)]) == LOGIN:
-        match command[len(LOGIN) + 1 :]:
-            case []:
-                text = f"{SHELL_WORD} over ssh"
-            case ["-c", line]:
-                text = f"over ssh: {line}"
+    if ssh := SshCommand.parse(command):
+        text = f"{SHELL_WORD} over ssh" if ssh.line is None else f"over ssh: {ssh.line}"
     text = "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
 

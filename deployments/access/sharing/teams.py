@@ -12,6 +12,7 @@ from capabilities.people.services import team_get, team_lacks
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, is_root
 from capabilities.token.rules.chains import covered
+from deployments.access.exec.ssh_logins import recheck_ssh_logins
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
@@ -78,7 +79,9 @@ def demand_owner(deployment: Deployment, actor: Identity) -> None:
 
 def rights_changed(people: QuerySet[Identity]) -> None:
     """Let the open connections of these people check their rights after the commit."""
-    changed(*(account_group(user) for user in people.values_list("user", flat=True) if user))
+    user_ids = [user for user in people.values_list("user", flat=True) if user]
+    changed(*map(account_group, user_ids))
+    recheck_ssh_logins(user_ids)
 
 
 def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from datetime import timedelta
 from hmac import compare_digest
 
+from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 from knox.crypto import hash_token
@@ -18,6 +19,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
 from capabilities.services import authorize, identity_for_user, scope_of
+from deployments.access.exec.ssh_logins import revoke_ssh_logins
 from deployments.selectors import deployment_get
 from dmsweb.accounts.live import account_changed
 from dmsweb.accounts.models import ApiToken, User
@@ -85,6 +87,7 @@ def tokens_live(user: User) -> QuerySet[ApiToken]:
     return rows.order_by("-created")
 
 
+@transaction.atomic
 def token_revoke(user: User, key: str) -> None:
     """Revoke the user's API token whose first characters are `key`; raise Refusal if there is none."""
     now = timezone.now()
@@ -94,6 +97,7 @@ def token_revoke(user: User, key: str) -> None:
     # The row stays for a while, so that callers with this token learn that it was revoked.
     if not rows.update(revoked_at=now, expiry=now):
         raise not_found("token", key)
+    revoke_ssh_logins(key)
     account_changed(user.pk)
 
 

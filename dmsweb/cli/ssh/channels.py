@@ -12,7 +12,7 @@ from typing import Final, cast
 import asyncssh
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.rules import LOGIN
+from deployments.access.exec.rules import SshCommand, is_locale_variable
 from dmsweb.cli.common.output import clean
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.ssh.terminal import Terminal, terminal_for
@@ -66,9 +66,17 @@ class Command(asyncssh.SSHServerSession[bytes]):
         self._input_ended = False
         self._has_input, self._writable = asyncio.Event(), True
         self._unshown = 0
+        self._stdout_closed = False
 
     def connection_made(self, chan: asyncssh.SSHServerChannel[bytes]) -> None:
         self._channel = chan
+        # asyncssh finds the handler of a request by its name, and has no public way to add one.
+        vars(chan)["_process_eow_at_openssh_dot_com_request"] = self._note_stdout_closed
+
+    def _note_stdout_closed(self, packet: object) -> bool:
+        """Handle OpenSSH's "end of write": the reader of the output has left, as in `ssh HOST yes | head`."""
+        self._stdout_closed = True
+        return True
 
     def shell_requested(self) -> bool:
         return True
@@ -144,7 +152,10 @@ class Command(asyncssh.SSHServerSession[bytes]):
             return destination.request(Files="sftp", Command=["/"])
         agent, line, term = channel.get_agent_path(), channel.get_command(), channel.get_terminal_type()
         socket = await _offer_agent(destination, agent, stack) if agent else ""
-        request = destination.request(Command=[*LOGIN, socket, *(() if line is None else ("-c", line))])
+        locale = {
+            name: value for name, value in channel.get_environment().items() if is_locale_variable(name)
+        }
+        request = destination.request(Command=list(SshCommand(line, socket, locale).argv))
         rows, columns = self._size()
         return (
             request
@@ -164,6 +175,9 @@ class Command(asyncssh.SSHServerSession[bytes]):
     async def _show(self, terminal: Terminal, output: AsyncIterator[tuple[str, bytes]]) -> None:
         self._terminal = terminal
         async for stream, data in output:
+            if self._stdout_closed and stream == "stdout":
+                self._channel.exit_with_signal("PIPE")
+                raise BrokenPipeError
             self._channel.write(data, asyncssh.EXTENDED_DATA_STDERR if stream == "stderr" else None)
             self._unshown += len(data)
             if self._writable:

@@ -23,6 +23,8 @@ from dmsweb.cli.ssh.config import DEFAULT_USER
 CHUNK_BYTES: Final = 1 << 18
 # The client's first choice would be ChaCha20, for which processors have no instructions.
 CIPHERS: Final = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com")
+# The client reports a closed output pipe only to a server whose version begins with "OpenSSH".
+VERSION: Final = "OpenSSH_compatible dms"
 END_S: Final = 5.0
 
 
@@ -66,6 +68,7 @@ async def serve(destination: Destination, host_key: Path) -> None:
             ours,
             server_factory=lambda: Server(destination),
             server_host_keys=[host_key],
+            server_version=VERSION,
             encoding=None,
             line_editor=False,
             encryption_algs=CIPHERS,

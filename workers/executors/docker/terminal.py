@@ -16,7 +16,7 @@ from typing import cast
 
 from docker.errors import APIError, NotFound
 
-from deployments.outside import Command
+from deployments.outside import Command, Unopened
 from workers.executors import rules as shell
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -25,6 +25,7 @@ from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.hooks.exec_lock import ExecLock
 from workers.executors.docker.rules.documents import Container, ContainerState
 from workers.executors.docker.streams import frames
+from workers.executors.ssh_scripts import build_hang_up_argv
 
 CHUNK_BYTES = 65_536
 STREAMS = {1: "stdout", 2: "stderr"}
@@ -33,6 +34,9 @@ PAUSE_S = 0.02
 CONSOLE_SIZE_API = (1, 42)  # since this API version, the start of an exec accepts the size of the terminal
 LOST_CODE = 137
 NOT_RUN = b"OCI runtime exec failed"
+UNKNOWN_USER = b"unable to find user "
+# The mark of an ssh session begins so, which tells another process how to end it.
+SSH_PREFIX = "ssh-"
 MISSING = ("not found", "no such file")
 NOT_FOUND_CODE, NOT_STARTED_CODE = 127, 126
 # Before that version the size is set after the start, which is too late for a command that asks for it at once.
@@ -69,7 +73,7 @@ class DockerTerminal:
         self._command = command
         self._lines = lines
         self._user = command.user or str(config.get("User") or "")
-        self._mark = secrets.token_hex(12)
+        self._mark = (SSH_PREFIX if command.ssh else "") + secrets.token_hex(12)
         self.handle = f"{self._mark}:{self._user}"
         present = [str(item).partition("=")[0] for item in config.get("Env") or ()]
         self._environment = shell.additions(command, present, self._mark)
@@ -107,6 +111,13 @@ class DockerTerminal:
     def read(self) -> tuple[str, bytes] | None:
         """Return the next piece of output, None after the last."""
         piece = next(self._pieces, None)
+        if (
+            self._first
+            and piece
+            and self._command.ssh
+            and piece[1].startswith(UNKNOWN_USER + f"{self._user}:".encode())
+        ):
+            raise Unopened("unknown_user", f"the container has no user {self._user}")
         if self._first and piece is not None and piece[1].startswith(NOT_RUN):
             # The engine's own error message takes the place of the command's output.
             if self._lines:
@@ -164,7 +175,7 @@ class DockerTerminal:
             time.sleep(PAUSE_S)
 
     def close(self) -> None:
-        """End the processes of the session, then the connection."""
+        """End the processes of the session, or only hang it up for ssh. Then close the connection."""
         if self._closed:
             return
         self._closed = True
@@ -178,6 +189,11 @@ class DockerTerminal:
     def _end(self) -> None:
         state = self._inspected()
         if state is None or not state.get("Running"):
+            return
+        if self._command.ssh:
+            if not self._on_host(lambda leader: sessions.hang_up(leader, tty=self._command.tty)):
+                with self._lock.starting():
+                    _hang_up_inside(self._engine, self._container, self._mark, self._user)
             return
         if self._on_host(sessions.end):
             return
@@ -195,7 +211,7 @@ class DockerTerminal:
                 return None
         return state
 
-    def _on_host(self, act: Callable[[int], bool]) -> bool:
+    def _on_host(self, act: Callable[[int], object]) -> bool:
         """Call `act` with the pid of the command; False when it is not visible or may not be signalled."""
         leader = int((self._inspected() or {}).get("Pid") or 0)
         if leader <= 1 or not is_in(leader, self._container):
@@ -220,18 +236,26 @@ def opened(engine: Engine, document: Container, command: Command, lock: ExecLock
 
 
 def ended(engine: Engine, document: Container, handle: str) -> None:
-    """Kill the processes that a terminal left in the container after its process here has died."""
+    """Kill the processes of a terminal whose process here has died. An ssh session is only hung up."""
     mark, _, user = handle.partition(":")
-    if mark:
+    if mark.startswith(SSH_PREFIX):
+        _hang_up_inside(engine, str(document["Id"]), mark, user)
+    elif mark:
         signal_marked(engine, str(document["Id"]), f"{shell.MARK}={mark}", "KILL", user)
 
 
 def signal_marked(engine: Engine, container: str, mark: str, name: str, user: str) -> None:
     """Signal every process in the container whose environment holds `mark`, through a script inside the container."""
+    _run_inside(engine, container, ["/bin/sh", "-c", INSIDE, "sh", mark, name], user)
+
+
+def _hang_up_inside(engine: Engine, container: str, mark: str, user: str) -> None:
+    _run_inside(engine, container, build_hang_up_argv(f"{shell.MARK}={mark}"), user)
+
+
+def _run_inside(engine: Engine, container: str, argv: list[str], user: str) -> None:
     with engine.errors("ending the command", Cause.ENGINE_UNREACHABLE, kept=(APIError,)), suppress(APIError):
-        made = engine.client().exec_create(
-            container, ["/bin/sh", "-c", INSIDE, "sh", mark, name], user=user, stdout=False, stderr=False
-        )
+        made = engine.client().exec_create(container, argv, user=user, stdout=False, stderr=False)
         engine.client().exec_start(made["Id"])
 
 

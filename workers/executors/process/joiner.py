@@ -3,8 +3,8 @@
 An interpreter without packages (`-I -S`) runs this file, so it uses only the standard library. Its argument is the
 number of a socket. The worker sends one line of JSON with the request, and later lines {"signal": number}. The helper
 answers with one line: {"ready": true}, together with the terminal's master descriptor, or {"error": ...}. When the
-worker closes the socket or dies, the helper ends all processes in the command's session. Its exit code is that of the
-command, or 128 + signal when the command was killed.
+worker closes the socket or dies, the helper ends all processes in the command's session; with `hang_up` it only sends
+SIGHUP, and goes on waiting. Its exit code is that of the command, or 128 + signal when the command was killed.
 
 The sandbox must not reach anything outside through this process. Other processes therefore cannot read its memory (it
 is not dumpable), and it closes every descriptor except the command's own before the command begins.
@@ -173,7 +173,14 @@ def end(proc: int, leader: int) -> None:
         time.sleep(0.02)
 
 
-def attend(control: socket.socket, proc: int, child: int) -> int:
+def hang_up(leader: int, *, tty: bool) -> None:
+    """Do what `sessions.hang_up` does, which this program cannot import."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        for number in (signal.SIGHUP, signal.SIGCONT):
+            os.kill(leader if tty else -leader, number)
+
+
+def attend(control: socket.socket, proc: int, child: int, request: dict[str, Any]) -> int:
     """Wait for the command and return its wait status. Pass signals on, and end the session when the worker is gone."""
     ended = syscalls.pidfd_open(child)
     poll = select.poll()
@@ -186,7 +193,10 @@ def attend(control: socket.socket, proc: int, child: int) -> int:
             return os.waitpid(child, 0)[1]
         chunk = control.recv(4096)
         if not chunk:
-            end(proc, child)
+            if request.get("hang_up"):
+                hang_up(child, tty=request["tty"])
+            else:
+                end(proc, child)
             return os.waitpid(child, 0)[1]
         *lines, rest = (rest + chunk).split(b"\n")
         for line in lines:
@@ -241,7 +251,7 @@ def main(number: int) -> int:
             os.close(master)
         for handle in (0, 1, 2):
             os.close(handle)
-        status = os.waitstatus_to_exitcode(attend(control, proc, child))
+        status = os.waitstatus_to_exitcode(attend(control, proc, child, request))
         return status if status >= 0 else 128 - status
     except Exception as error:  # noqa: BLE001 - the reason of any failure must reach the worker
         with contextlib.suppress(OSError):

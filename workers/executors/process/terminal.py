@@ -57,6 +57,7 @@ class ProcessTerminal:
         self._closed = False
         self._wake, self._woken = os.pipe()
         self._tty = command.tty
+        self._hang_up = command.ssh is not None
         ours, theirs = socket.socketpair()
         pipe = subprocess.DEVNULL if command.tty else subprocess.PIPE
         self._process = subprocess.Popen(
@@ -93,6 +94,7 @@ class ProcessTerminal:
             "environment": environment | shell.additions(command, environment, self.handle),
             "directory": directory,
             "tty": command.tty,
+            "hang_up": self._hang_up,
             "rows": command.rows,
             "columns": command.columns,
         }
@@ -152,8 +154,13 @@ class ProcessTerminal:
                 elif over or self._closed:
                     return None
                 else:
-                    self._process.wait()
+                    self._wait_for_exit_or_close()
         return None
+
+    def _wait_for_exit_or_close(self) -> None:
+        while not self._closed and self._process.poll() is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(joiner.HANG_UP_S)
 
     def write(self, data: bytes) -> None:
         """Send input to the command. If it has ended, the input is dropped."""
@@ -198,11 +205,15 @@ class ProcessTerminal:
 
     def wait(self) -> int:
         """Return the exit code."""
+        if self._hang_up:  # the command may outlive `close`, which has to wake this thread
+            self._wait_for_exit_or_close()
+            if self._process.returncode is None:
+                return 128 + signal.SIGHUP
         code = self._process.wait()
         return code if code >= 0 else 128 - code
 
     def close(self) -> None:
-        """Close the connection to the helper, which then ends the session."""
+        """Close the connection to the helper, which then ends the session or hangs it up."""
         with self._lock:
             if self._closed:
                 return
@@ -211,10 +222,13 @@ class ProcessTerminal:
         with suppress(OSError):
             self._control.shutdown(socket.SHUT_RDWR)
         try:
-            self._process.wait(END_S)
+            self._process.wait(joiner.HANG_UP_S if self._hang_up else END_S)
         except subprocess.TimeoutExpired:
-            self._process.send_signal(signal.SIGKILL)
-            self._process.wait()
+            if self._hang_up:  # the helper stays the parent of the surviving command
+                threading.Thread(target=self._process.wait, name="terminal-reaper", daemon=True).start()
+            else:
+                self._process.send_signal(signal.SIGKILL)
+                self._process.wait()
         with self._lock:
             handles = [*self._streams, *([] if self._input is None else [self._input])]
             self._streams, self._input = {}, None

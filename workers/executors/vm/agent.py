@@ -16,7 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from deployments.access.exec.rules import LOGIN
 from deployments.outside import Command
 from node.workers.locks import locked
 from workers.executors import sessions
@@ -75,7 +74,7 @@ class AgentCommand:
 
     def __init__(self, agent: Agent, command: Command) -> None:
         self._agent, argv = agent, command.argv
-        if argv[: len(LOGIN)] == LOGIN:
+        if command.ssh:
             detail = (
                 "commands in a virtual machine get no input, which ssh needs: use the guest's own SSH server"
             )

@@ -67,6 +67,7 @@ NOT_RECORDED = {
         "schedulerun",
         "deploymentevent",
         "execsession",
+        "sshlogin",
         "hookcall",
         "job",
         "part",

@@ -22,12 +22,14 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import revoke
 from deployments.access.exec import services as execs
+from deployments.access.exec.rules import SshCommand
 from deployments.access.exec.services import EXEC
-from deployments.models import Allocation, ExecSession
+from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.outside import OUTSIDE, Unopened
+from deployments.services.stop import stop_ask
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import password_set, user_switch
-from dmsweb.accounts.token.services import token_create
+from dmsweb.accounts.token.services import token_create, token_revoke
 from dmsweb.asgi import application
 from dmsweb.pages.audit import told
 from dmsweb.sockets import terminal as door_of_sockets
@@ -36,8 +38,10 @@ from tests.support.rows import instance_row
 from tests.support.services import wait_for
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 from workers.streams import terminals
+from workers.streams.ssh_logins import end_revoked_ssh_logins
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True), pytest.mark.asyncio]
+SSH = list(SshCommand("train").argv)
 HERE = (b"origin", b"http://localhost")
 
 
@@ -486,3 +490,79 @@ async def test_sessions_of_a_dead_process_are_ended_and_old_ones_forgotten(
 
     await sync_to_async(check)()
     await opened.disconnect()
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({}, "it sleeps"),
+        ({"desired": "stop", "desired_why": "asked for by bob"}, "asked for by bob"),
+        ({"desired": "retire", "must_leave": "here is being drained"}, "being drained"),
+        ({"status": "terminated", "must_leave": "here is for its owners now"}, "for its owners"),
+        ({"status": "failed", "reason": "disk_limit", "detail": "it wrote 2 GiB"}, "it wrote 2 GiB"),
+        ({"execution_id": "x-2"}, "it restarts"),
+    ],
+)
+async def test_ssh_is_told_why_its_command_was_killed(session, monkeypatch, changes, reason):
+    opened, played = await session.begin(Command=SSH)
+    if changes:
+        await Allocation.objects.aupdate(**changes)
+    else:
+        await sync_to_async(stop_ask)(session.allocation.deployment, reason)
+    monkeypatch.setattr(played, "wait", lambda: 137)
+    played.output.put(None)
+    assert reason in (await heard(opened))["error"]["detail"]
+    assert (await written_down()).reason == "allocation_ended"
+
+
+async def test_ssh_keeps_its_exit_code_while_a_drain_is_only_announced(session, monkeypatch):
+    opened, played = await session.begin(Command=SSH)
+    await Allocation.objects.aupdate(must_leave="here is being drained")
+    monkeypatch.setattr(played, "wait", lambda: 137)
+    played.output.put(None)
+    assert await heard(opened) == {"exit": 137, "reason": ""}
+
+
+def revoke_token(people, client):
+    token_revoke(people.bob, ApiToken.objects.get(name="laptop").token_key)
+
+
+def expire_token(people, client):
+    ApiToken.objects.update(expiry=timezone.now())
+
+
+@pytest.mark.parametrize(
+    ("act", "killed"),
+    [(withdraw, True), (deactivate, True), (revoke_token, True), (expire_token, False), (restart, False)],
+)
+async def test_revocation_ends_what_closed_ssh_sessions_left(people, session, source, act, killed):
+    token = await sync_to_async(token_create)(people.bob, "laptop")
+    for _ in range(2):
+        answer = await sync_to_async(ask)(people, session.allocation, Command=SSH)
+        opened = socket(f"/ws/exec/{answer.ticket}/", token=token)
+        assert await opened.connect()
+        assert "started" in await heard(opened)
+        await opened.disconnect()
+        assert source.opened[-1].terminal.told == []
+    (marker,) = {name for run in source.opened for name in run.command.ssh.variables}
+    killed_markers = []
+
+    class Killer(Source):
+        def open(self, allocation_id, command):
+            terminal = super().open(allocation_id, command)
+            killed_markers.append(command.argv[-1])
+            terminal.output.put(None)
+            terminal.wait = lambda: 0
+            return terminal
+
+    def check(killer):
+        end_revoked_ssh_logins(killer)
+        assert killed_markers == []
+        act(people, session.client)
+        for fault in (Unopened("node_away", "its node is away"), None, None):
+            killer.fault = fault
+            end_revoked_ssh_logins(killer)
+        assert killed_markers == ([marker] if killed else [])
+        assert SshLogin.objects.exists() == (act is expire_token)
+
+    await sync_to_async(check)(Killer())

@@ -7,7 +7,7 @@ import shlex
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.access.exec.rules import ending, printable
+from deployments.access.exec.rules import SshCommand, ending, printable
 from deployments.outside import Command
 from workers.executors.rules import MARK, additions, argv_of
 
@@ -45,3 +45,15 @@ def test_a_terminal_adds_what_line_editing_needs_and_keeps_the_workloads_choice(
     assert additions(Command(), [], "m") == {MARK: "m"}
     assert argv_of(Command(argv=("ls", "-l"))) == ["ls", "-l"]
     assert "bash" in argv_of(shell)[-1]
+
+
+@given(st.none() | st.text(), st.text(), st.dictionaries(st.sampled_from(["LANG", "LC_ALL"]), st.text()))
+def test_ssh_command_survives_a_request(line: str | None, agent: str, variables: dict[str, str]) -> None:
+    command = SshCommand(line, agent, variables)
+    assert SshCommand.parse(command.argv) == command
+    assert SshCommand.parse([*command.argv, "more"]) is None
+
+
+def test_ssh_command_hides_only_locale_variables() -> None:
+    assert printable(SshCommand("ls", variables={"LANG": "C"}).argv) == "over ssh: ls"
+    assert "BASH_ENV" in printable(SshCommand("ls", variables={"BASH_ENV": "/x"}).argv)

@@ -1,0 +1,42 @@
+"""Finds out why the allocation of a session has ended."""
+
+from __future__ import annotations
+
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation, ExecSession
+from deployments.rules.events import EventKind
+
+
+class AllocationEnded(Refusal):
+    """The allocation has ended under an open session."""
+
+    def __init__(self, reason: str = "") -> None:
+        detail = (
+            f"the session ended with its workload: {reason}"
+            if reason
+            else "the allocation has ended or restarted"
+        )
+        super().__init__("allocation_ended", detail, status=409)
+
+
+def find_stop_reason(session: ExecSession) -> str:
+    """Return why the attempt in which a session runs has ended or is being stopped; empty if nothing says so."""
+    allocations = Allocation.objects.select_related("deployment").defer("spec")
+    allocation = allocations.filter(pk=session.allocation_id or "").first()
+    if allocation is None:
+        return ""
+    deployment = allocation.deployment
+    same_attempt = allocation.execution_id == session.execution_id
+    running = same_attempt and allocation.status == Allocation.Status.RUNNING
+    if running and not (allocation.stopping or deployment.stopping):
+        return ""
+    # Only the timeline says whether it was sleep, its hours or a person, and still does after a quick wake.
+    stops = deployment.events.filter(kind=EventKind.SHUTDOWN, at__gte=session.created_at)
+    if stop := stops.exclude(data__has_key="cause").order_by("at").first():
+        return stop.text
+    reasons = (allocation.must_leave, allocation.desired_why if allocation.stopping else "")
+    if any(reasons):
+        return "; ".join(dict.fromkeys(filter(None, reasons)))
+    if allocation.restarting or not same_attempt:
+        return f"it restarts ({allocation.desired_why})" if allocation.desired_why else "it restarts"
+    return allocation.why if allocation.reason else deployment.failure
