@@ -76,6 +76,13 @@ def test_it_has_what_it_promises(rig: Rig, machine_image: str) -> None:
         assert "hi\n" in log, name
 
 
+def test_it_has_a_working_nohup(reserved: str, tmp_path: Path, docker_client: DockerClient) -> None:
+    obtain(reserved, tmp_path)
+    command = ["sh", "-c", "nohup sh -c 'kill -HUP $$; echo survived' 2>/dev/null; cat nohup.out; true"]
+    output = docker_client.containers.run(reserved, command, tty=True, network_mode="none", remove=True)
+    assert output.split() == [b"survived"]
+
+
 def test_a_machine_unlike_the_engine_says_so(
     reserved: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,7 +20,7 @@ from workers.executors.docker.engine import unreachable
 TOOLS = re.findall(
     r"\S+",
     """sh basename base64 cat chmod chown cp cut date dd df dirname du echo env expr false find grep head
-    hostname id kill ln ls md5sum mkdir mktemp mv nproc od printenv printf ps pwd readlink realpath rm rmdir sed
+    hostname id kill ln ls md5sum mkdir mktemp mv nohup nproc od printenv printf ps pwd readlink realpath rm rmdir sed
     seq sha256sum sleep sort stat sync tail tar tee test timeout touch tr true uname uniq wc which whoami xargs
     yes""",
 )
@@ -41,6 +41,20 @@ TEXTS = {
     "etc/group": "root:x:0:\nnogroup:x:65534:\n",
     "etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
 }
+# Debian's busybox is built without nohup, which people need over ssh.
+NOHUP = """#!/bin/sh
+[ "$1" != -- ] || shift
+[ $# -gt 0 ] || { echo 'usage: nohup COMMAND [ARGUMENT...]' >&2; exit 127; }
+trap '' HUP
+[ ! -t 0 ] || exec </dev/null
+if [ -t 1 ]; then
+  for nohup_file in nohup.out "$HOME/nohup.out"; do (umask 077; : >>"$nohup_file") 2>/dev/null && break; done
+  echo "nohup: the output goes to $nohup_file" >&2
+  exec >>"$nohup_file"
+fi
+[ ! -t 2 ] || exec 2>&1
+exec "$@"
+"""
 HTTPD = """#!{python}
 import argparse, functools, http.server
 parser = argparse.ArgumentParser(add_help=False)
@@ -144,6 +158,8 @@ def busybox_layer() -> Layer | None:
     for name in applets:
         if name != "busybox":
             layer.link(f"bin/{name}", "busybox")
+    if "nohup" not in applets:
+        layer.add("bin/nohup", NOHUP.encode(), 0o755)
     for library in libraries([program]):
         layer.copy(library)
     return layer
