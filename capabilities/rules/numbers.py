@@ -383,6 +383,7 @@ class Numbers(BidNumbers):
     transfer_patience_s: float = 86_400.0  # a copy without progress is given up, and deleted
     transfers_at_once: int = 4
     backup_pause_s: float = 60.0  # the longest pause of a service while its volumes are backed up
+    backup_ready_s: float = 60.0  # a failing backup command is repeated for so long after a wake
     backup_command_s: float = 600.0  # for the command before a backup, unless it has a timeout
     vm_images_max_count: int = 2_000  # names of disk images
     vm_images_max_bytes: int = 128 * (1 << 30)

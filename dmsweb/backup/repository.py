@@ -14,6 +14,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.storage.backup.services import report_unsavable_volumes
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
 from dmsweb.backup.saving import gathered
@@ -56,7 +57,8 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
             restic.prune()
             faults += _site_save(restic)
             listed = restic.snapshots()
-    done = set(made.values_list("volume", flat=True))
+    # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
+    done = set(made.filter(incomplete="").values_list("volume", flat=True))
     volumes = [one for one in volumes_to_save() if one.pk not in done]
     say(f"saving {count(len(volumes), 'volume')}")
     failed = 0
@@ -64,12 +66,15 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
         if outcome.fault:
             failed += outcome.snapshot is None
             faults.append(f"{outcome.volume.name} of {outcome.volume.owner}: {outcome.fault}")
-        say(f"saving volumes: {number} of {len(volumes)}")
+        say(f"saving volumes: {number} of {max(number, len(volumes))}")
+    report_unsavable_volumes()
     rows = list(made.all())
     size, added = (sum(getattr(row, name) or 0 for row in rows) for name in ("size_bytes", "added_bytes"))
     saved = count(sum(1 for row in rows if row.name), "volume")
     summary = [f"saved the site and {saved} ({show_bytes(size)}); the repository got {show_bytes(added)}"]
     summary += [f"{count(failed, 'volume')} could not be saved"] * bool(failed)
+    if incomplete := sum(1 for row in rows if row.incomplete):
+        summary.append(f"incomplete, without a current dump: {count(incomplete, 'volume')}")
     if dropped := snapshots_expire(repository_get(), listed, now=timezone.now()):
         say("deleting old backups")
         try:

@@ -105,6 +105,9 @@ class Snapshot(models.Model):
     )
     added_bytes = models.BigIntegerField(null=True, blank=True, help_text="The repository grew by this.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
+    incomplete = models.TextField(
+        blank=True, default="", db_default="", help_text="Why it has no dump of the latest writes."
+    )
     proved_at = models.DateTimeField(null=True, blank=True, help_text="A proof restored it then.")
 
     class Meta:

@@ -24,15 +24,20 @@ def site_did() -> str:
     return Node.objects.order_by("created_at", "pk").values_list("identity__did", flat=True).first() or ""
 
 
-def volume_tags(volume: Volume, *, reason: str) -> Tags:
+def volume_tags(volume: Volume, *, reason: str, incomplete: bool = False) -> Tags:
     """Return the tags for a snapshot of a volume."""
     owner = volume.owner.did if volume.owner else ""
-    return Tags(site_did(), str(reason), str(volume.node_id), volume.folder, volume.name, owner)
+    mark = "yes" if incomplete else ""
+    return Tags(site_did(), str(reason), str(volume.node_id), volume.folder, volume.name, owner, mark)
 
 
-def snapshot_note(saved: Saved, *, reason: str, volume: Volume | None = None) -> Snapshot:
+def snapshot_note(
+    saved: Saved, *, reason: str, volume: Volume | None = None, incomplete: str = ""
+) -> Snapshot:
     """Write the row of a new snapshot of a volume, or of the site."""
-    row = Snapshot(restic_id=saved.id, root=saved.root, reason=reason, files=saved.files)
+    row = Snapshot(
+        restic_id=saved.id, root=saved.root, reason=reason, files=saved.files, incomplete=incomplete
+    )
     row.size_bytes, row.added_bytes = saved.size_bytes, saved.added_bytes
     if volume is not None:
         row.node_id, row.owner_id = volume.node_id, volume.owner_id

@@ -44,6 +44,8 @@ def snapshots_compare(listed: Sequence[Stored], *, listed_at: datetime) -> int:
 def _row(stored: Stored) -> Snapshot:
     tags = stored.tags
     row = Snapshot(restic_id=stored.id, root=stored.root, reason=tags.reason, created_at=stored.at)
+    if tags.incomplete:
+        row.incomplete = "the backup command of its service has made no dump of the latest writes"
     if tags.name:
         row.folder, row.name = tags.folder, tags.name
         row.node = Node.known.filter(pk=tags.node).first()
@@ -70,6 +72,8 @@ def snapshots_expire(repository: BackupRepository, listed: Sequence[Stored], *, 
     for rows in series.values():
         times, ended = [row.created_at for row in rows], bool(rows[0].name and not rows[0].volume_id)
         staying = kept(times, keep, now=now, zone=zone_named(repository.time_zone), ended=ended)
+        if not ended:  # incomplete backups never push the last complete one out
+            staying.update([row.created_at for row in rows if not row.incomplete][:1])
         for row in (row for row in rows if row.created_at not in staying):
             dropped.append(row.restic_id)
             row.delete()

@@ -139,3 +139,37 @@ def test_the_pages_save_a_volume_and_restore_a_file_and_the_whole(site: Site, br
             for path in paths:
                 window.open(path)
                 assert (window.overflow(), window.violations()) == (0, [])
+
+
+# The first command after each start fails, like that of a database which takes no connections yet.
+SLEEPER = """name: ledger
+x-dms: {sleep_after: 20s}
+services:
+  db:
+    image: dms.local/base:1
+    init: true
+    command: sh -c 'rm -f /tmp/asked; sleep 9999'
+    volumes: ["live:/live", "export:/export"]
+    x-dms:
+      backup:
+        command: "if [ -e /tmp/asked ]; then cp /live/entries /export; else touch /tmp/asked; false; fi"
+        leave_out: [/live]
+volumes: {live: {name: live}, export: {name: export}}
+"""
+
+
+def test_sleeping_database_wakes_for_its_dump_and_sleeps_again(site: Site, tmp_path: Path) -> None:
+    def is_asleep() -> bool:
+        return bool(site.read("/deployments/ledger/")["asleep_at"])
+
+    (file := tmp_path / "compose.yaml").write_text(SLEEPER)
+    site.cli("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
+    site.cli("exec", "ledger", "db", "--", "sh", "-c", "echo latest > /live/entries")
+    wait_for(is_asleep, what="its sleep", timeout_s=WAIT_S)
+    assert "is saved as" in site.cli("volume", "backup", "export", "--wait", timeout_s=WAIT_S).stdout
+    assert is_asleep()
+    site.cli("volume", "restore", "export", "--as", "export-back", "--wait", timeout_s=WAIT_S)
+    site.cli("volume", "sync", "export-back", str(tmp_path / "back"))
+    assert (tmp_path / "back" / "entries").read_text() == "latest\n"
+    site.cli("stop", "ledger")
+    assert "is incomplete" in site.cli("volume", "backup", "export", "--wait", timeout_s=WAIT_S).stdout

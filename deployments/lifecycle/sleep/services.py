@@ -82,6 +82,19 @@ def sleep_if_due(seen: Deployment, now: datetime) -> None:
         sleep_begin(deployment, now)
 
 
+def resume_sleep(deployment_id: str, *, unused_since: datetime) -> bool:
+    """Put a deployment that a backup has woken back to sleep, unless somebody has used it. Return whether it sleeps."""
+    with transaction.atomic():
+        deployment = locked(deployment_id)
+        if deployment is None or not sleep_after_s(deployment) or _is_needed(deployment, deployment):
+            return False
+        if any(used_at > unused_since for used_at in last_uses([deployment_id]).values()):
+            return False
+        stop_ask(deployment, "it sleeps again after a backup")
+        sleep_begin(deployment, timezone.now())
+    return True
+
+
 def _is_needed(deployment: Deployment, seen: Deployment) -> bool:
     """Say whether something keeps a deployment awake that its samples do not show, or that has come since the look."""
     if deployment.status != states.RUNNING or deployment.stopping or deployment.updated_at != seen.updated_at:

@@ -98,6 +98,7 @@ def volume_backups(call: Call, request: messages.VolumeBackupsRequest) -> messag
             reason=row.reason,
             size_bytes=row.size_bytes,
             created_at=row.created_at.isoformat(),
+            incomplete=row.incomplete or None,
         )
         for row in rows[request.offset : request.offset + request.limit]
     ]
@@ -156,6 +157,7 @@ def _own(call: Call, request: VolumeInfoRequest) -> Volume:
 def state_of(volume: Volume) -> messages.VolumeBackupState:
     """Return how the backups of a volume stand."""
     row = VolumeBackup.objects.filter(volume=volume).first() or VolumeBackup()
+    newest = Snapshot.objects.filter(selectors.snapshots_of(volume)).first()
     return messages.VolumeBackupState(
         id=volume.pk,
         name=volume.name,
@@ -163,5 +165,6 @@ def state_of(volume: Volume) -> messages.VolumeBackupState:
         fault=row.fault,
         left_out_by=selectors.left_out_by(volume),
         impossible=selectors.why_not_saved(volume),
-        newest=Snapshot.objects.filter(selectors.snapshots_of(volume)).values_list("pk", flat=True).first(),
+        newest=newest.pk if newest else None,
+        incomplete=newest.incomplete if newest and newest.incomplete else None,
     )

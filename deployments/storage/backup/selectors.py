@@ -43,10 +43,11 @@ class Writer:
 
 def writers_to(volume: Volume) -> list[Writer]:
     """Return the unfinished allocations that may write to a volume."""
-    return list(_writers(volume, mounted_by([volume])[volume.pk]))
+    return list(select_writers(volume, mounted_by([volume])[volume.pk]))
 
 
-def _writers(volume: Volume, keys: list[str]) -> Iterator[Writer]:
+def select_writers(volume: Volume, keys: list[str]) -> Iterator[Writer]:
+    """Yield those of the allocations that mount a volume, given by their ids, which may write to it."""
     rows = Allocation.objects.filter(pk__in=keys, node=volume.node_id).select_related("deployment")
     for row in rows.order_by("pk"):
         items = [one for one in row.declared.volumes if one.folder == volume.name]
@@ -89,7 +90,7 @@ def left_out_by(volume: Volume) -> str:
 
 def left_out_by_service(volume: Volume) -> str:
     """Return the service that says that a volume needs no backup; empty unless all its writers do."""
-    writers = writers_to(volume) or list(_writers(volume, [volume.last_allocation]))
+    writers = writers_to(volume) or list(select_writers(volume, [volume.last_allocation]))
     if writers and all(one.paths <= set(one.wishes.leave_out) for one in writers):
         return f"the service {writers[0].allocation.name}"
     return ""
@@ -127,10 +128,17 @@ def volumes_to_save() -> list[Volume]:
     return [row for row in _wanted() if not why_not_saved(row)]
 
 
+def find_unsavable_volumes() -> list[tuple[Volume, str]]:
+    """Return the volumes that a backup of the site should have and cannot, each with the reason."""
+    return [(volume, why) for volume in _wanted() if (why := why_not_saved(volume))]
+
+
 def volumes_passed_over() -> list[str]:
     """Return a sentence about each volume that a backup of the site should have, and cannot."""
-    found = ((row, why_not_saved(row)) for row in _wanted())
-    return [f"{row.name} of {row.owner or 'nobody'} on {row.node.name}: {why}" for row, why in found if why]
+    return [
+        f"{row.name} of {row.owner or 'nobody'} on {row.node.name}: {why}"
+        for row, why in find_unsavable_volumes()
+    ]
 
 
 def snapshots_visible_to(identity: Identity) -> QuerySet[Snapshot]:

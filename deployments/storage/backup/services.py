@@ -13,9 +13,10 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Transfer, VolumeBackup
+from deployments.models import EXPECTED_TO_RUN, Deployment, Transfer, VolumeBackup
 from deployments.rules.browsing import path_checked
-from deployments.storage.backup.selectors import why_not_saved
+from deployments.storage.backup.dumps import find_service_writers
+from deployments.storage.backup.selectors import find_unsavable_volumes, why_not_saved
 from deployments.storage.transfer.progress import writers_of
 from deployments.storage.transfer.services import COPY, demand_able, demand_target, volume_at
 from node.backup.models import Snapshot
@@ -23,7 +24,7 @@ from node.backup.selectors import repository_get
 from node.models import Node, Volume
 from node.notice.rules.causes import cause_of
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended_except, notify
+from node.notice.services import mended, mended_except, notify
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
@@ -69,6 +70,31 @@ def _owner_tell(volume: Volume, fault: str) -> None:
     failing = VolumeBackup.objects.filter(volume__owner=volume.owner_id).exclude(fault="")
     lasting = {prefix + cause_of(one) for one in failing.values_list("fault", flat=True)}
     mended_except(Kind.FAILED, keys=lasting, prefix=prefix)
+
+
+def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
+    """Tell the owner of an incomplete backup, once until the volume has had a complete one."""
+    key = f"incomplete-backup:{volume.pk}"
+    if not snapshot.incomplete:
+        mended(Kind.FAILED, key=key)
+        return
+    notify(
+        volume.owner,
+        Kind.FAILED,
+        key=key,
+        title=f"The backup of the volume {volume.name} is incomplete",
+        text=f"{snapshot.incomplete}. Until it has, backups also take the volumes in its `leave_out`. "
+        f"For a dump, run `{DMS} volume backup {volume.name}` while the service runs.",
+        path=f"/volumes/{volume.pk}/backups/",
+    )
+
+
+def report_unsavable_volumes() -> None:
+    """Tell the owners of running or paused services whose volumes a backup of the site has to skip."""
+    for volume, why in find_unsavable_volumes():
+        deployments = {writer.allocation.deployment_id for writer in find_service_writers(volume)}
+        if Deployment.objects.filter(EXPECTED_TO_RUN, pk__in=deployments).exists():
+            backup_ended(volume, answers=None, fault=why)
 
 
 def volume_leave_out(volume: Volume, *, left_out: bool) -> None:

@@ -13,6 +13,7 @@ from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Transfer
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, TransferState
+from deployments.storage.backup.dumps import is_outdated_fallback
 from deployments.storage.backup.selectors import left_out_by_service
 from deployments.storage.recovery.rules import lease_over, moment, next_try
 from deployments.storage.transfer.incoming import demand_room
@@ -31,7 +32,9 @@ def is_gone(node: Node, now: datetime) -> bool:
 
 def newest_backup(volume: Volume) -> Snapshot | None:
     """Return the newest backup of this very volume. A deleted one of its name held other data."""
-    return Snapshot.objects.filter(volume=volume).order_by("-created_at", "-pk").first()
+    newest = Snapshot.objects.filter(volume=volume).order_by("-created_at", "-pk").first()
+    # A database that finds old files would start from them, and ignore its newer dump.
+    return None if newest and is_outdated_fallback(volume, newest) else newest
 
 
 def restores_for(deployment_key: str, node: str) -> QuerySet[Transfer]:

@@ -58,6 +58,8 @@ def backup(
 
 
 def _words(state: answers.VolumeBackupState) -> str:
+    if why := state.get("Incomplete"):
+        return f"backup {state['Newest']} of the volume {state['Name']} is incomplete: {why}"
     return f"the volume {state['Name']} is saved as backup {state['Newest']}"
 
 
@@ -111,7 +113,7 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
                 *(str(one["ID"]), one["Name"], one["Node"] or "-", one["OwnerName"] or "unknown"),
                 moment(one["CreatedAt"]),
                 size(one["SizeBytes"]) if "SizeBytes" in one else "-",
-                REASONS.get(one["Reason"], one["Reason"]),
+                REASONS.get(one["Reason"], one["Reason"]) + (", incomplete" if "Incomplete" in one else ""),
             ]
             for one in answer["Backups"]
         ]
@@ -147,6 +149,8 @@ def backups(session: Session, name: str, files: int | None, path: str) -> None:
 def restore(session: Session, name: str, number: int | None, replace: bool, wait: bool, **where: str) -> None:
     """Invoke /dms/node/volume/restore, then read the progress with /dms/node/volume/copy/list."""
     chosen = _chosen(session.call(LIST, {"Name": name, "Limit": MOST})["Backups"], name, number)
+    if why := chosen.get("Incomplete"):
+        session.output.log(f"warning: backup {chosen['ID']} is incomplete: {why}")
     given = {key: value for key, value in where.items() if value}
     try:
         item = session.call(RESTORE, {"Backup": chosen["ID"], "Replace": replace, **given})

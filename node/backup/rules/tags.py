@@ -17,6 +17,7 @@ class Tags:
     folder: str = ""
     name: str = ""
     owner: str = ""
+    incomplete: str = ""
 
     def words(self) -> list[str]:
         """Return the tags as restic takes them."""

@@ -15,15 +15,19 @@ from django.conf import settings
 from redis import RedisError
 
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import VolumeBackup
 from deployments.outside import Command, Unopened
 from deployments.rules.browsing import PAUSE
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
+from deployments.storage.backup.dumps import (
+    describe_missing_dump,
+    find_fallback_volumes,
+    find_service_writers,
+)
 from deployments.storage.backup.selectors import Writer, why_not_saved, writers_to
-from deployments.storage.backup.services import backup_ended
+from deployments.storage.backup.services import backup_ended, report_completeness
 from node.backup.models import Snapshot
 from node.backup.services import snapshot_note, volume_tags
 from node.models import Volume
@@ -33,6 +37,7 @@ from node.workers.stopping import leave_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.backup.access import site_restic
 from workers.storage.backup.volumes import owners
+from workers.storage.backup.volumes.dumping import find_running_writers, make_dumps
 from workers.storage.backup.volumes.mirror import Mirror, mirror_drop, mirrors_trim, turn_with
 from workers.storage.backup.volumes.running import Running
 from workers.storage.backup.volumes.straight import has_views, view_of
@@ -53,26 +58,44 @@ class Outcome:
     volume: Volume
     snapshot: Snapshot | None = None
     fault: str = ""
+    missing_dumps: Sequence[Writer] = ()
 
 
 def volumes_save(volumes: Sequence[Volume], *, reason: str) -> Iterator[Outcome]:
     """Save volumes, one after the other. Those of one service share its command and its pause."""
     groups: dict[int | str, list[Volume]] = {}
     for volume in sorted(volumes, key=lambda volume: volume.pk):
-        asking = (one.allocation.pk for one in writers_to(volume) if one.wishes.command or one.wishes.pause)
+        writers = (*writers_to(volume), *find_service_writers(volume))
+        asking = (writer.allocation.pk for writer in writers if writer.wishes.command or writer.wishes.pause)
         groups.setdefault(next(asking, volume.pk), []).append(volume)
+    handled = set(volumes)
     for group in groups.values():
-        with ExitStack() as turns:
-            for volume in group:
-                turns.enter_context(turn_with(volume))
-            asked = dict(VolumeBackup.objects.filter(volume__in=group).values_list("volume", "asked_at"))
-            # The backups before this one may have taken hours.
-            rows = Volume.objects.filter(pk__in=[one.pk for one in group], delete_wanted=False)
-            outcomes = _saved(list(rows.select_related("node", "owner")), reason)
-            for one in outcomes:
-                backup_ended(one.volume, answers=asked.get(one.volume.pk), fault=one.fault)
-        mirrors_trim()
+        outcomes = _save_in_turn(group, reason)
         yield from outcomes
+        missing = next((outcome.missing_dumps for outcome in outcomes if outcome.missing_dumps), ())
+        for volume in find_fallback_volumes(missing):
+            if volume not in handled:
+                handled.add(volume)
+                yield from _save_in_turn([volume], reason, instead_of=missing)
+
+
+def _save_in_turn(
+    group: Sequence[Volume], reason: str, *, instead_of: Sequence[Writer] = ()
+) -> list[Outcome]:
+    """Save a group once no other backup reads it. `instead_of`: the services whose missing dumps it stands in for."""
+    with ExitStack() as turns:
+        for volume in group:
+            turns.enter_context(turn_with(volume))
+        asked = dict(VolumeBackup.objects.filter(volume__in=group).values_list("volume", "asked_at"))
+        # The backups before this one may have taken hours.
+        rows = Volume.objects.filter(pk__in=[volume.pk for volume in group], delete_wanted=False)
+        outcomes = _saved(list(rows.select_related("node", "owner")), reason, instead_of)
+        for outcome in outcomes:
+            if outcome.snapshot and not instead_of:
+                report_completeness(outcome.volume, outcome.snapshot)
+            backup_ended(outcome.volume, answers=asked.get(outcome.volume.pk), fault=outcome.fault)
+    mirrors_trim()
+    return outcomes
 
 
 def asked_save(owner_id: int) -> None:
@@ -87,14 +110,12 @@ def asked_save(owner_id: int) -> None:
                 logger.warning("the backup of the volume %s: %s", one.volume.name, one.fault)
 
 
-def _saved(group: list[Volume], reason: str) -> list[Outcome]:
+def _saved(group: list[Volume], reason: str, instead_of: Sequence[Writer]) -> list[Outcome]:
     refused = [Outcome(volume, fault=why) for volume in group if (why := why_not_saved(volume))]
     group = [volume for volume in group if all(volume != one.volume for one in refused)]
     try:
         site_restic()
-        for writer in _running(group):
-            if writer.wishes.command:
-                _command_run(writer)
+        missing_dumps = instead_of or make_dumps(group)
         pauses = any(one.wishes.pause for volume in group for one in writers_to(volume))
         folders = _mirrored(group if pauses else [volume for volume in group if not _is_straight(volume)])
     except Exception as fault:  # whatever one machine answers, the other volumes get their backups
@@ -104,35 +125,11 @@ def _saved(group: list[Volume], reason: str) -> list[Outcome]:
         for volume in group if getattr(fault, "code", "") == "no_room" else ():
             mirror_drop(volume)
         return refused + [Outcome(volume, fault=str(fault)) for volume in group]
-    return refused + [_stored(volume, folders.get(volume.pk), reason) for volume in group]
-
-
-def _running(group: Sequence[Volume]) -> list[Writer]:
-    return list(
-        {one.allocation.pk: one for volume in group for one in writers_to(volume) if one.runs}.values()
-    )
+    return refused + [_stored(volume, folders.get(volume.pk), reason, missing_dumps) for volume in group]
 
 
 def _is_straight(volume: Volume) -> bool:
     return volume.node_id == local_node().pk and owners.is_root() and has_views()
-
-
-def _command_run(writer: Writer) -> None:
-    """Run the command of a service. Its output may hold secrets, so no message has it."""
-    within_s = writer.wishes.timeout_ns / 1e9 or NUMBERS.backup_command_s
-    terminal = AllocationTerminals().open(writer.allocation.pk, Command(argv=writer.wishes.command))
-    with Running(terminal, within_s) as running:
-        code = running.finish()
-    if running.late:
-        raise Fault(
-            "command_failed",
-            f"the backup command of {writer} took more than {within_s:g} s: raise its timeout",
-        )
-    if code != 0:
-        how = "was cut off" if code is None else f"ended with exit code {code}"
-        raise Fault(
-            "command_failed", f"the backup command of {writer} {how}; {DMS} exec shows what it prints"
-        )
 
 
 def _mirrored(group: Sequence[Volume]) -> dict[int, Path]:
@@ -160,7 +157,7 @@ def _settle(group: Sequence[Volume], mirrors: Sequence[Mirror], ends: Ends) -> N
     for _ in range(TRIES):
         for mirror in mirrors:
             mirror.update(last=False)
-        writers = _running(group)
+        writers = find_running_writers(group)
         with _paused([one for one in writers if one.wishes.pause], ends):
             for mirror in mirrors:
                 mirror.update(last=True)
@@ -198,7 +195,7 @@ def _paused(writers: Sequence[Writer], ends: Ends) -> Iterator[None]:
             raise Fault("pause_ended", text)
 
 
-def _stored(volume: Volume, mirror: Path | None, reason: str) -> Outcome:
+def _stored(volume: Volume, mirror: Path | None, reason: str, missing_dumps: Sequence[Writer]) -> Outcome:
     """Have restic save the mirror of a volume, or without one the volume itself."""
     home = settings.DMS_HOME.root
     try:
@@ -211,14 +208,16 @@ def _stored(volume: Volume, mirror: Path | None, reason: str) -> Outcome:
             if not folder.is_dir():
                 raise Fault("gone", "its files are gone")
             restic = replace(restic, wrap=view_of(folder))
-        saved = restic.backup(folder, volume_tags(volume, reason=reason))
+        saved = restic.backup(folder, volume_tags(volume, reason=reason, incomplete=bool(missing_dumps)))
         if why := _spoiled(volume, saved.unread, straight=mirror is None):
             site_restic().forget([saved.id])
             raise Fault("not_saved", why)
     except FAULTS as fault:
         leave_if_stopping()
         return Outcome(volume, fault=str(fault))
-    return Outcome(volume, snapshot_note(saved, reason=reason, volume=volume))
+    incomplete = "; ".join(map(describe_missing_dump, missing_dumps))
+    snapshot = snapshot_note(saved, reason=reason, volume=volume, incomplete=incomplete)
+    return Outcome(volume, snapshot, missing_dumps=missing_dumps)
 
 
 def _spoiled(volume: Volume, unread: Sequence[str], *, straight: bool) -> str:

@@ -1,0 +1,93 @@
+"""The services whose backup command has to run for a complete backup, and what is saved instead when it cannot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from deployments.models import BEGUN, EXPECTED_TO_RUN, Allocation, Deployment, VolumeBackup
+from deployments.spec.ensemble.model import AllocationType
+from deployments.storage.backup.selectors import (
+    Writer,
+    left_out_by,
+    left_out_by_service,
+    select_writers,
+    volumes_written_by,
+)
+from node.backup.models import Snapshot
+from node.models import Volume
+
+
+def find_service_writers(volume: Volume) -> list[Writer]:
+    """Return the services whose data a volume holds, running or not: those that will run again, and the last one.
+
+    `Volume.last_allocation` does not tell, because a one-off or a reader may have mounted the volume since.
+    """
+    services = Allocation.objects.filter(
+        BEGUN, node=volume.node_id, owner=volume.owner_id or 0, current=True, type=AllocationType.SERVICE
+    )
+    keys = [
+        service.pk
+        for service in services.only("name", "spec")
+        if service.pk == volume.last_allocation
+        or any(mount.folder == volume.name for mount in service.declared.volumes)
+    ]
+    writers = list(select_writers(volume, keys))
+    if not writers:
+        return []
+    instances = [writer.allocation for writer in writers]
+    latest = max(instances, key=lambda instance: instance.started_at or instance.created_at)
+    expected = Deployment.objects.filter(EXPECTED_TO_RUN, instances__in=instances)
+    relevant = {latest.deployment_id, *expected.values_list("pk", flat=True)}
+    return [writer for writer in writers if writer.allocation.deployment_id in relevant]
+
+
+def find_missing_dumps(volumes: Sequence[Volume], *, dumped: Iterable[Writer] = ()) -> list[Writer]:
+    """Return one replica of each service whose command a backup of these volumes needs, except those in `dumped`."""
+    done = {_identify_service(writer) for writer in dumped}
+    required = {
+        _identify_service(writer): writer
+        for volume in volumes
+        for writer in find_service_writers(volume)
+        if _needs_dump(writer)
+    }
+    return [writer for service, writer in required.items() if service not in done]
+
+
+def _identify_service(writer: Writer) -> tuple[str, str]:
+    return writer.allocation.deployment_id, writer.allocation.declared.service
+
+
+def _needs_dump(writer: Writer) -> bool:
+    if not writer.wishes.command:
+        return False
+    # `pause` says that the files of one moment are a valid backup, and those of a stopped service are such files.
+    return not writer.wishes.pause or any(map(left_out_by, volumes_written_by([writer.allocation])))
+
+
+def describe_missing_dump(writer: Writer) -> str:
+    """Return why a backup is incomplete."""
+    state = "sleeps" if writer.allocation.deployment.asleep_at else "was not running"
+    return f"{writer} {state}, and its backup command has made no dump of the latest writes"
+
+
+def _find_deployment_volumes(writers: Iterable[Writer]) -> list[Volume]:
+    # One service may dump the database of another.
+    deployments = {writer.allocation.deployment_id for writer in writers}
+    return volumes_written_by(list(Allocation.objects.filter(deployment__in=deployments, current=True)))
+
+
+def find_fallback_volumes(writers: Iterable[Writer]) -> list[Volume]:
+    """Return the volumes in `leave_out`, which have the only copy of the latest writes while dumps are missing."""
+    volumes = _find_deployment_volumes(writers)
+    declined = VolumeBackup.objects.filter(volume__in=volumes, left_out=True).values_list("volume", flat=True)
+    return [volume for volume in volumes if volume.pk not in declined and left_out_by_service(volume)]
+
+
+def is_outdated_fallback(volume: Volume, snapshot: Snapshot) -> bool:
+    """Say whether a snapshot only stood in for a missing dump, and a newer backup has that dump."""
+    if not snapshot.incomplete or not left_out_by_service(volume):
+        return False
+    siblings = _find_deployment_volumes(find_service_writers(volume))
+    with_dumps = [sibling for sibling in siblings if find_missing_dumps([sibling])]
+    newer = Snapshot.objects.filter(volume__in=with_dumps, created_at__gt=snapshot.created_at)
+    return newer.filter(incomplete="").exists()

@@ -1,0 +1,131 @@
+"""A backup without a current dump says so, and has the database's files. restic is real, the containers are played."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deployments.access.open.traffic import uses_note
+from deployments.lifecycle.sleep.services import deployment_wake, resume_sleep
+from deployments.models import Deployment
+from deployments.placement.quota.services import quota_set
+from deployments.services.stop import stop_ask
+from deployments.storage.backup.dumps import find_missing_dumps
+from deployments.storage.backup.selectors import volumes_to_save
+from deployments.storage.backup.services import report_unsavable_volumes
+from deployments.storage.recovery.selectors import newest_backup
+from node.backup.models import BackupRepository, Snapshot
+from node.backup.snapshots import snapshots_compare, snapshots_expire
+from node.models import Node, Volume
+from node.notice.models import Notice
+from tests.integration.backups.test_volumes import place, restored, site
+from tests.unit.deployments import world
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import played, service, tree
+from workers.storage.backup.access import site_restic
+from workers.storage.backup.volumes.saving import volumes_save
+
+__all__ = ["place", "site"]
+DUMP = {"command": ["dump"], "leave_out": ["/data"]}
+
+
+def run_database(site, backup=DUMP) -> Deployment:
+    site.volume("data", "latest rows")
+    site.volume("dump", "old rows")
+    ensemble = tree(db=service(volumes=["data:/data", "dump:/dump"], backup=backup)) | {"sleep_after": "30m"}
+    deployment = world.submit(site.node, site.alice, ensemble, name="shop")
+    played(deployment)
+    Volume.objects.update(last_allocation=deployment.allocations.get().pk)
+    return deployment
+
+
+def stop(deployment):
+    stop_ask(deployment, "asked for")
+    played(deployment)
+
+
+def crash(deployment):
+    world.ended(deployment.allocations.get(), "exit_code", 1)
+
+
+def sleep_without_quota(deployment):
+    fall_asleep(deployment)
+    quota_set(deployment.owner, {"cpu_centicores": 1})
+
+
+def back_up() -> dict[str, Snapshot]:
+    outcomes = list(volumes_save(volumes_to_save(), reason="schedule"))
+    assert not any(outcome.fault for outcome in outcomes)
+    return {outcome.volume.name: outcome.snapshot for outcome in outcomes}
+
+
+def add_snapshot(name, *, days_ago, incomplete=""):
+    return Snapshot.objects.create(
+        restic_id=f"{name}{days_ago}",
+        volume=Volume.objects.get(name=name),
+        name=name,
+        incomplete=incomplete,
+        created_at=timezone.now() - timedelta(days=days_ago),
+    )
+
+
+@pytest.mark.parametrize("end", [stop, crash, sleep_without_quota])
+def test_backup_without_dump_is_incomplete_and_has_the_data(site, end):
+    end(run_database(site))
+    snapshots = back_up()
+    assert "db of shop" in site.ask("info/backup", Name="dump")["Incomplete"]
+    assert Notice.objects.get(title__contains="incomplete").to == site.alice
+    assert restored(site, snapshots["data"].pk, As="back") == ("done", "")
+    assert (site.folder("back") / "notes").read_text() == "latest rows"
+
+
+def test_owner_can_keep_a_volume_out_and_the_mark_survives_the_database(site):
+    stop(run_database(site))
+    site.ask("backup/choose", Name="data")
+    assert set(back_up()) == {"dump"}
+    Snapshot.objects.all().delete()
+    snapshots_compare(site_restic().snapshots(), listed_at=timezone.now())
+    assert Snapshot.objects.get().incomplete
+
+
+def test_service_with_pause_needs_no_dump_while_all_its_files_are_saved(site):
+    stop(run_database(site, {"command": ["checkpoint"], "pause": True}))
+    assert not find_missing_dumps(volumes_to_save())
+    site.ask("backup/choose", Name="data")
+    Volume.objects.update(last_allocation="a later one-off")
+    assert list(map(str, find_missing_dumps(volumes_to_save()))) == ["db of shop"]
+
+
+def test_recovery_takes_left_out_files_only_while_no_dump_is_newer(site):
+    stop(run_database(site))
+    add_snapshot("dump", days_ago=3)
+    files = add_snapshot("data", days_ago=2, incomplete="no dump")
+    assert newest_backup(files.volume) == files
+    add_snapshot("dump", days_ago=1)
+    assert newest_backup(files.volume) is None
+
+
+def test_keep_rules_spare_the_last_complete_backup(site):
+    site.volume("dump")
+    for days_ago, incomplete in ((9, ""), (8, ""), (7, "no dump"), (6, "no dump")):
+        add_snapshot("dump", days_ago=days_ago, incomplete=incomplete)
+    rules = BackupRepository(keep_daily=1, keep_weekly=0, keep_monthly=0)
+    assert snapshots_expire(rules, [], now=timezone.now()) == ["dump7", "dump9"]
+
+
+def test_owner_hears_when_the_machine_of_a_sleeper_is_switched_off(site):
+    fall_asleep(run_database(site))
+    Node.objects.update(left_at=timezone.now())
+    report_unsavable_volumes()
+    assert Notice.objects.filter(to=site.alice, title="The volume dump has got no backup").exists()
+
+
+def test_deployment_that_was_used_during_its_dump_stays_awake(site):
+    deployment, woken_at = fall_asleep(run_database(site)), timezone.now()
+    deployment_wake(deployment.pk, "a backup")
+    uses_note([deployment.pk], timezone.now())
+    played(deployment)
+    assert not resume_sleep(deployment.pk, unused_since=woken_at)
+    assert resume_sleep(deployment.pk, unused_since=timezone.now())
