@@ -14,6 +14,7 @@ class DeploymentsConfig(AppConfig):
         from deployments import tracing
         from deployments.engine.freed_resources import on_freed
         from deployments.metrics import of_deployments
+        from deployments.needs.commands import register_watches
         from deployments.remote.services.routing import to_allocation, to_ensemble
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
@@ -21,6 +22,7 @@ class DeploymentsConfig(AppConfig):
         from node.status.metrics import SOURCES
 
         load_behaviors("deployments")
+        register_watches()
         tracing.register()
         if of_deployments not in SOURCES:
             SOURCES.append(of_deployments)

@@ -7,8 +7,9 @@ from dataclasses import dataclass, replace
 
 from django.db.models import Q
 
+from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, readable
-from deployments.models import ASLEEP, Allocation, Array, Deployment, Schedule
+from deployments.models import ASLEEP, OF_ARRAY, PAUSED, Allocation, Array, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.versions import only
 from deployments.spec.ensemble.document import ensemble_of
@@ -86,6 +87,33 @@ def planned(owners: Iterable[int] | None = None) -> Iterator[Planned]:
         yield from (Planned(row, ensemble_in(key)) for key in {row.version_id, row.update.previous_id})
     for row in Deployment.objects.filter(whose, ASLEEP).order_by("asleep_at"):
         yield Planned(row, ensemble_in(row.version_id))
+
+
+@read_once
+def list_pending_work() -> list[Planned]:
+    """Return all work that has a start ahead, each once: scheduled, paused, evicted, or waiting for a place or a job.
+
+    An array stands for its tasks, and a service for its hours.
+    """
+    series = [
+        work
+        for work in planned()
+        if (isinstance(work.by, Schedule) and work.by.service_id is None)
+        or (isinstance(work.by, Array) and not work.by.stopping)
+    ]
+    evicted = Allocation.objects.filter(
+        deployment__status=states.UPDATING,
+        current=True,
+        desired=states.Desired.RUN,
+        status__in=states.ALLOCATION_TERMINAL,
+    ).exclude(status=Allocation.Status.COMPLETED)
+    waiting = {allocation.deployment_id for allocation in unplaced()}
+    waiting.update(evicted.values_list("deployment", flat=True))
+    deployments = Deployment.objects.filter(PAUSED | Q(pk__in=waiting), delete_wanted=False)
+    deployments = (
+        deployments.exclude(series__startswith=OF_ARRAY).select_related("owner").order_by("created_at")
+    )
+    return series + [Planned(row, ensemble) for row in deployments if (ensemble := readable(row.version_id))]
 
 
 def _for_command(schedule: Schedule, ensemble: Ensemble) -> Ensemble:

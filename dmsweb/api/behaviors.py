@@ -22,8 +22,9 @@ from node.actors.dispatch import find
 from node.actors.invocation import may
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import shapes
+from node.actors.rules.impact import FIELD, build_warning_headers
 from node.pages.offers import Offer, link
-from node.pages.verbs import body_of, invoked
+from node.pages.verbs import body_of, invoked, read_impact
 
 
 class CatalogueEntry(TypedDict):
@@ -67,7 +68,11 @@ class BehaviorView(APIView):
 
     def post(self, request: Request, path: str) -> Response:
         """Return the behavior's response with the member names of the original."""
-        return Response(invoked(request, self.path, body_of(request)).wire())
+        impact = read_impact(request)
+        answer = invoked(request, self.path, body_of(request), impact).wire()
+        if impact.warnings:
+            answer[FIELD] = impact.warnings
+        return Response(answer, headers=build_warning_headers(impact.warnings))
 
     def options(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Describe the behavior, if there is one."""

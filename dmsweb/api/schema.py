@@ -12,7 +12,9 @@ from capabilities.rules.refusal import ReasonDocument
 from dmsweb.api.answers.shapes import RESULT_OF, SCHEMAS
 from dmsweb.api.problems import CONTENT_TYPE
 from dmsweb.api.topics import TOPICS, topic_of
+from node.actors.impact import WATCHES
 from node.actors.registry import REGISTRY, Behavior
+from node.actors.rules import impact
 from node.actors.rules.shapes import WithShapes, schema_of
 from node.pages.verbs import USUAL, Verb, Verbs
 
@@ -31,6 +33,11 @@ PROBLEM: dict[str, Any] = {
     },
 }
 
+AFFECTED_WORK = {
+    "type": "array",
+    "items": {"type": "string"},
+    "description": "Warnings about paused, scheduled or waiting work from which the request has taken something.",
+}
 ENSEMBLE_ID = {
     "name": "id",
     "in": "path",
@@ -151,6 +158,8 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     for entry in entries:
         request = references[entry.request, "validation"]
         response = references[entry.response, "serialization"]
+        if entry.path in WATCHES:
+            schemas[response["$ref"].rpartition("/")[2]]["properties"][impact.FIELD] = AFFECTED_WORK
         paths[f"{PREFIX}{entry.path}"] = {"post": _operation(entry, request, response)}
     result["tags"] = [{"name": topic.name, "description": topic.description} for topic in TOPICS]
     return result

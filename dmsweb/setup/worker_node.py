@@ -78,12 +78,17 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
     )
 
 
-def leave_site() -> str:
-    """Offboard this node and mark it as left; return its name. Raises Refusal while work runs here."""
+def find_own_node() -> Node:
+    """Return the node that has the key of this home."""
     try:
-        node = Node.objects.select_related("identity").get(identity__did=did_of(custody.own_key().public))
+        return Node.objects.select_related("identity").get(identity__did=did_of(custody.own_key().public))
     except Node.DoesNotExist:
         raise Refusal("not_found", "the site has no node with this machine's key", status=404) from None
+
+
+def leave_site() -> str:
+    """Offboard this node and mark it as left; return its name. Raises Refusal while work runs here."""
+    node = find_own_node()
     leader_refuse(node)
     now = timezone.now()
     call = Call(invoker=node.identity, node=node, now=now, source="cli")

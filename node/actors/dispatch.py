@@ -1,7 +1,7 @@
 """Run an allowed invocation: parse the request, call the handler, write the audit log.
 
 1. The behavior's own type parses the request; a refusal names every bad field.
-2. The handler runs. Its Refusals pass through unchanged.
+2. The handler runs. Its Refusals pass through unchanged. `impact.py` notes the work that it takes something from.
 3. Any other exception is a fault of this site: the log has the traceback, the answer has the request's id.
 4. The audit log gets an entry when the invocation was refused or failed, or when the behavior changes something.
 """
@@ -26,6 +26,7 @@ from capabilities.rules.full_disk import disk_full
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import audit
+from node.actors.impact import watch_impact
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.limits import Limiter, Limits
 from node.actors.rules.message import Message, OnNode
@@ -154,7 +155,8 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
             request = parse(entry.request, payload, entry.path)
             if isinstance(request, OnNode) and request.node:
                 call = replace(call, node=node_named(request.node))
-            answer = entry.handler(replace(call, path=entry.path), request)
+            with watch_impact(entry.path, call.invoker, call.impact):
+                answer = entry.handler(replace(call, path=entry.path), request)
         changes = recorder.document()
         return answer
     except Refusal as refusal:

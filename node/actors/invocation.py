@@ -16,6 +16,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.services import authorize, forget, is_root
 from node.actors.actor import local_actor
 from node.actors.dispatch import find, not_authorized, record, run
+from node.actors.impact import Impact
 from node.actors.patience import Patience
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
@@ -40,6 +41,7 @@ def invoke(
     request_id: str = "",
     node: Node | None = None,
     expires_at: datetime | None = None,
+    impact: Impact | None = None,
 ) -> Message:
     """Invoke the behavior `path` as `identity` and return its response. Raise Refusal when a check fails."""
     entry = find(path)
@@ -68,6 +70,7 @@ def invoke(
         request_id=request_id or context.request_id() or uuid.uuid4().hex,
         expires_at=expires_at,
         is_root=is_root(identity),
+        impact=impact,
     )
     return run(entry, call, payload, decision)
 

@@ -22,6 +22,7 @@ from node.actors.rules.phrases import Phrase
 
 if TYPE_CHECKING:
     from capabilities.models import Identity
+    from node.actors.impact import Impact
     from node.models import Node
 
 Request = TypeVar("Request", bound=Message)
@@ -34,7 +35,8 @@ ENSEMBLE_ID_MAX = 64
 class Call:
     """One invocation: the invoker, the node, the time, and the `source` (`web`, `rest`, `cli`, `admin` or `peer`).
 
-    `path`: the path of the behavior. `no_reply`: the invoker wants no reply.
+    `path`: the path of the behavior. `no_reply`: the invoker wants no reply. `impact` collects warnings about the work
+    that the call affects, if the invoker can be shown any.
     """
 
     invoker: Identity
@@ -47,6 +49,7 @@ class Call:
     is_root: bool = False
     path: str = ""
     no_reply: bool = False
+    impact: Impact | None = None
 
     @property
     def ensemble_id(self) -> str:

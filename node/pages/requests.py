@@ -14,6 +14,7 @@ from django.template.loader import render_to_string
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
+from node.actors.impact import Impact
 from node.actors.rules.message import Message
 from node.models import Node
 from node.pages.panel import within
@@ -30,14 +31,19 @@ def response_of(
     request: HttpRequest, path: str, payload: Mapping[str, object], *, node: Node | None = None
 ) -> Message:
     """Invoke a behavior as `invoke` does, and return its response as an object."""
-    return invocation.invoke(
+    impact = Impact()
+    response = invocation.invoke(
         identity=identity_of(request),
         path=path,
         payload=payload,
         source="admin" if within(request) else "web",
         remote_addr=address_of(request),
         node=node,
+        impact=impact,
     )
+    if impact.warnings:
+        messages.warning(request, render_to_string("parts/affected_work.html", {"warnings": impact.warnings}))
+    return response
 
 
 def done_told(request: HttpRequest, done: str, answer: Mapping[str, Any]) -> None:

@@ -23,7 +23,9 @@ from capabilities.caller import address_of, identity_of, source_of
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from node.actors.dispatch import find, record
+from node.actors.impact import Impact
 from node.actors.invocation import invoke, may
+from node.actors.rules.impact import ASK, CONFIRM_HEADER, build_warning_headers
 from node.actors.rules.message import Message
 from node.actors.rules.parsing import parse
 from node.pages.offers import Offer, link
@@ -48,7 +50,15 @@ def body_of(request: Request) -> dict[str, Any]:
     return dict(data)
 
 
-def invoked(request: Request, path: str, payload: Members) -> Message:
+def read_impact(request: Request) -> Impact:
+    """Return the collector for the warnings of a request. Raise Refusal for a mistyped wish to be asked first."""
+    wish = request.headers.get(CONFIRM_HEADER)
+    if wish not in (None, ASK):
+        raise Refusal("invalid_request", f"the header {CONFIRM_HEADER} takes only the value {ASK}")
+    return Impact(ask_first=wish == ASK)
+
+
+def invoked(request: Request, path: str, payload: Members, impact: Impact | None = None) -> Message:
     """Invoke a behavior as the caller of a REST request."""
     return invoke(
         identity=identity_of(request),
@@ -56,6 +66,7 @@ def invoked(request: Request, path: str, payload: Members) -> Message:
         payload=payload,
         source=source_of(request),
         remote_addr=address_of(request),
+        impact=impact,
     )
 
 
@@ -128,6 +139,13 @@ class Verbs(viewsets.GenericViewSet[Any]):
 
     def perform(self, request: Request) -> Response:
         """Invoke the behaviors of the request's verb, and answer with the row."""
+        impact = read_impact(request)
+        response = self._invoke_behaviors(request, impact)
+        for name, value in build_warning_headers(impact.warnings).items():
+            response.headers[name] = value
+        return response
+
+    def _invoke_behaviors(self, request: Request, impact: Impact) -> Response:
         members = self._members(request)
         row = self.row() if self.detail else {}
         result: dict[str, Any] = {}
@@ -135,7 +153,7 @@ class Verbs(viewsets.GenericViewSet[Any]):
         for path, given in self.calls(members) if members or self.action != "partial_update" else ():
             names = {name: field.alias or name for name, field in find(path).request.model_fields.items()}
             payload = {names[name]: value for name, value in {**given, **row}.items() if name in names}
-            result |= invoked(request, path, payload).model_dump(mode="json", exclude_none=True)
+            result |= invoked(request, path, payload, impact).model_dump(mode="json", exclude_none=True)
         if self.action == "destroy":
             return Response(status=HTTPStatus.NO_CONTENT)
         if self.detail:

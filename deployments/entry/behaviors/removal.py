@@ -23,6 +23,7 @@ from deployments.storage.volume.leftovers import DELETE, leftover_delete, leftov
 from deployments.storage.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.models import KeptContainer
 
 SHOWN = 1_000
 
@@ -60,6 +61,9 @@ class DeleteResponse(Message):
         None, alias="ItsVolumes", description="With WithVolumes: all its volumes, in place of Volumes."
     )
     one_offs: list[str] | None = Field(None, alias="OneOffs", description="The ids of those that go with it.")
+    kept_containers: list[str] | None = Field(
+        None, alias="KeptContainers", description="The allocations whose kept containers go with it."
+    )
     error: str = Field("", alias="Error")
 
 
@@ -114,6 +118,8 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         one_offs = list(ended.filter(**{f"metadata__{RUN_OF}": deployment.pk}).values_list("pk", flat=True))
         left = leftovers_of(deployment, [deployment.pk, *one_offs], call.invoker)
     volumes = [] if request.with_volumes else going_with(Deployment.objects.filter(pk=deployment.pk))
+    kept = KeptContainer.objects.filter(deployment_id=deployment.pk).values("allocation_id")
+    containers = sorted(deployment.instances.filter(pk__in=kept).values_list("name", flat=True))
     if not request.dry_run:
         with transaction.atomic():
             _demand_ended(deployment)
@@ -134,6 +140,7 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
         volumes=volumes,
         its_volumes=told if request.with_volumes else None,
         one_offs=one_offs or None,
+        kept_containers=containers or None,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from deployments.models import BEGUN, EXPECTED_TO_RUN, Allocation, Deployment, VolumeBackup
+from deployments.models import BEGUN, Allocation, VolumeBackup
 from deployments.spec.ensemble.model import AllocationType
 from deployments.storage.backup.selectors import (
     Writer,
@@ -36,8 +36,8 @@ def find_service_writers(volume: Volume) -> list[Writer]:
         return []
     instances = [writer.allocation for writer in writers]
     latest = max(instances, key=lambda instance: instance.started_at or instance.created_at)
-    expected = Deployment.objects.filter(EXPECTED_TO_RUN, instances__in=instances)
-    relevant = {latest.deployment_id, *expected.values_list("pk", flat=True)}
+    relevant = {instance.deployment_id for instance in instances if instance.deployment.expected_to_run}
+    relevant.add(latest.deployment_id)
     return [writer for writer in writers if writer.allocation.deployment_id in relevant]
 
 

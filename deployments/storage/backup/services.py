@@ -13,7 +13,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.models import EXPECTED_TO_RUN, Deployment, Transfer, VolumeBackup
+from deployments.models import Transfer, VolumeBackup
 from deployments.rules.browsing import path_checked
 from deployments.storage.backup.dumps import find_service_writers
 from deployments.storage.backup.selectors import find_unsavable_volumes, why_not_saved
@@ -92,8 +92,7 @@ def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
 def report_unsavable_volumes() -> None:
     """Tell the owners of running or paused services whose volumes a backup of the site has to skip."""
     for volume, why in find_unsavable_volumes():
-        deployments = {writer.allocation.deployment_id for writer in find_service_writers(volume)}
-        if Deployment.objects.filter(EXPECTED_TO_RUN, pk__in=deployments).exists():
+        if any(writer.allocation.deployment.expected_to_run for writer in find_service_writers(volume)):
             backup_ended(volume, answers=None, fault=why)
 
 

@@ -75,6 +75,8 @@ def volumes_adopt(deployment: Deployment, recovery: Recovery, now: datetime) -> 
             backups = Snapshot.objects.filter(restic_id__startswith=restore.snapshot)
             saved_at = backups.values_list("created_at", flat=True).first()
             begins = f"is back on {recovery.target.name} from {backup_words(saved_at, now)}"
+            if backups.exclude(incomplete="").exists():
+                begins += " and has no dump of the latest writes"
         else:
             volume_leave_out(volume, left_out=True)
             begins = f"begins empty on {recovery.target.name}, because its service leaves it out of backups"

@@ -19,6 +19,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
 from dmsweb.cli.common.ways import told
@@ -273,10 +274,16 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
         return session.call(path, payload)
     accounts(session)
     from capabilities.selectors import site_identity
+    from node.actors.impact import Impact
     from node.actors.invocation import invoke
     from node.pages.live import settle
 
-    answer = invoke(identity=site_identity(), path=path, payload=payload, source="cli").wire()
+    def attempt(ask_first: bool) -> tuple[object, list[str]]:
+        impact = Impact(ask_first)
+        response = invoke(identity=site_identity(), path=path, payload=payload, source="cli", impact=impact)
+        return response.wire(), impact.warnings
+
+    answer = run_confirmed(session, attempt)
     settle(NUMBERS.live_publish_timeout_s)
     return answer
 

@@ -25,6 +25,7 @@ from deployments.access.logs.frames import Frame
 from dmsweb.cli.common.connections import CHUNK_BYTES, Body, Params, connections_to, query_of, refusal_of
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import site_urls
+from node.actors.rules.impact import ASK, CONFIRM_HEADER
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0
@@ -114,10 +115,19 @@ class Client:
         return self._http
 
     def call(
-        self, path: str, payload: Mapping[str, object], *, timeout_s: float | None = None
+        self,
+        path: str,
+        payload: Mapping[str, object],
+        *,
+        timeout_s: float | None = None,
+        ask_first: bool = False,
     ) -> dict[str, Any]:
-        """Invoke the behavior `path` with `payload` and return its response. Raises Refusal."""
-        return self.send("POST", path, json=dict(payload), timeout_s=timeout_s)
+        """Invoke the behavior `path` with `payload` and return its response. Raises Refusal.
+
+        With `ask_first`, the site refuses a command that affects waiting work.
+        """
+        headers = {CONFIRM_HEADER: ASK} if ask_first else None
+        return self.send("POST", path, json=dict(payload), timeout_s=timeout_s, headers=headers)
 
     def get(self, path: str, **params: Any) -> dict[str, Any]:
         """Return the resource at `path` below /api/v1. Raises Refusal."""
@@ -142,18 +152,27 @@ class Client:
         params: Mapping[str, Any] | None = None,
         json: Mapping[str, Any] | None = None,
         timeout_s: float | None = None,
+        headers: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
         """Send one request and return the JSON object of the answer. Raises Refusal."""
-        document = self._answer(method, path, params, None if json is None else Body.json(json), timeout_s)
+        document = self._answer(
+            method, path, params, None if json is None else Body.json(json), timeout_s, headers
+        )
         if not isinstance(document, dict):
             raise _not_a_site(self.url)
         return document
 
     def _answer(
-        self, method: str, path: str, params: Params | None, body: Body | None, timeout_s: float | None
+        self,
+        method: str,
+        path: str,
+        params: Params | None,
+        body: Body | None,
+        timeout_s: float | None,
+        headers: Mapping[str, str] | None = None,
     ) -> Any:
         with self._faults():
-            data = self._open(method, path, params, _timeout(timeout_s, body), body).data
+            data = self._open(method, path, params, _timeout(timeout_s, body), body, headers).data
         try:
             return loads(data)
         except ValueError:
@@ -211,7 +230,13 @@ class Client:
                 raise refusal from None
 
     def _open(
-        self, method: str, path: str, params: Params | None, timeout: Timeout, body: Body | None = None
+        self,
+        method: str,
+        path: str,
+        params: Params | None,
+        timeout: Timeout,
+        body: Body | None = None,
+        more_headers: Mapping[str, str] | None = None,
     ) -> BaseHTTPResponse:
         """Send a request and return the answer before its body is read. Raises Answered if the site refuses."""
         headers = {
@@ -219,6 +244,7 @@ class Client:
             "Accept": "application/json, application/problem+json, text/plain",
             "Accept-Encoding": "gzip",
             "User-Agent": "dms-cli",
+            **(more_headers or {}),
         }
         if self.local:
             # A site behind a TLS proxy redirects plain HTTP. This call stays on the machine, so it may pass.

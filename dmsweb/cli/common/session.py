@@ -29,9 +29,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import Frame
 from deployments.access.open.rules import WAKING
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.impact import run_confirmed
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.saved_login import SavedLogin
 from dmsweb.home import Home
+from node.actors.rules.impact import FIELD
 
 if TYPE_CHECKING:
     from dmsweb.cli.common.client import Client
@@ -57,6 +59,8 @@ class Session:
     interrupted: bool = False
     # After `compose`, this returns the name of the project, and the words of a verb name only its services.
     project: Callable[[], str] | None = None
+    # --yes: nobody is asked before a command that affects waiting work.
+    yes: bool = False
     _client: Client | None = None
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
@@ -74,10 +78,15 @@ class Session:
         self, path: str, payload: Mapping[str, object] | None = None, *, timeout_s: float | None = None
     ) -> object:
         """Invoke the behavior `path` and return its response. Raises Refusal, but waits for a deployment that wakes."""
+
+        def attempt(ask_first: bool) -> tuple[object, list[str]]:
+            answer = self.client.call(path, payload or {}, timeout_s=timeout_s, ask_first=ask_first)
+            return answer, answer.get(FIELD, [])
+
         began, said = time.monotonic(), ""
         while True:
             try:
-                return self.client.call(path, payload or {}, timeout_s=timeout_s)
+                return run_confirmed(self, attempt)
             except Refusal as refusal:
                 if refusal.code != WAKING:
                     raise
@@ -232,6 +241,25 @@ def add_output(command: click.Command) -> None:
         command.params.append(option)
 
 
+def _note_yes(ctx: click.Context, option: click.Parameter, value: bool) -> None:
+    ctx.ensure_object(Session).yes |= value
+
+
+def add_yes(command: click.Command) -> None:
+    """Give a command --yes, unless it has one or passes unknown options on. The site decides which commands ask."""
+    taken = any("--yes" in parameter.opts for parameter in command.params)
+    if not taken and not command.context_settings.get("ignore_unknown_options"):
+        option = click.Option(
+            ["--yes"],
+            is_flag=True,
+            hidden=True,
+            expose_value=False,
+            callback=_note_yes,
+            help="Do not ask before affecting paused, scheduled or waiting work.",
+        )
+        command.params.append(option)
+
+
 def common_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that may stand before or after every verb."""
     for option in (
@@ -284,6 +312,7 @@ def verb(
         def run(**values: Any) -> Any:
             session = click.get_current_context().find_object(Session) or Session()
             apply(session, {key: values.pop(key) for key in OPTIONS})
+            session.yes |= bool(values.get("yes"))
             if here:
                 session.here(f"{DMS} {name}")
             elif not session.url or not session.token:
@@ -294,6 +323,7 @@ def verb(
         make = click.command(name, cls=kind, help=help, **settings)
         command = make(common_options(run))
         add_output(command)
+        add_yes(command)
         if group is not None:
             group.add_command(command)
         return command

@@ -222,6 +222,8 @@ def _delete(
         out.line(
             f"{name} ({answer['ID'][:8]}) {verb_form} deleted; the site only remembers who ran it, and when"
         )
+        for service in answer.get("KeptContainers") or ():
+            out.line(f"the kept container of {service} {verb_form} deleted with its files")
         for key in answer.get("OneOffs") or ():
             out.line(f"its one-off {key[:8]} {verb_form} deleted")
         _volumes_along(out, answer, verb_form)

@@ -9,6 +9,7 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.impact import confirm_warnings, show_warnings
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
 
@@ -96,10 +97,14 @@ def upgrade(session: Session) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask before data is deleted.")
 def uninstall(session: Session, purge: bool, yes: bool) -> None:
     """Remove the service."""
-    from dmsweb.launch.service.installation import uninstall
+    from dmsweb.launch.service.installation import preview_uninstall, uninstall
 
+    warnings = preview_uninstall(purge=purge)
     if purge and not yes:
+        show_warnings(session, warnings)
         click.confirm("Delete the site with its keys, deployments and volumes?", abort=True, err=True)
+    else:
+        confirm_warnings(session, warnings)
     answer = _done(lambda: uninstall(session.output.log, purge=purge))
     session.show(answer, "removed" if purge else f"removed; the data is in {answer['home']}")
 

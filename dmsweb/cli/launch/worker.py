@@ -12,12 +12,13 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.impact import confirm_warnings
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.launch.up import assets_ensure, end_start, follow
 from dmsweb.env import env_text
 from dmsweb.home import Home
-from dmsweb.launch import control, shared
+from dmsweb.launch import affected_work, control, shared
 from dmsweb.launch.hosts import membership
 
 
@@ -55,7 +56,7 @@ def worker(session: Session, action: str, node: str, link: str, detach: bool, fo
         return
     os.environ["DMS_HOME"] = str(home.root)
     if action == "leave":
-        answer = _leave(home)
+        answer = _leave(session, home)
         session.show(answer, f"{answer['node']} has left the site; its key stays here")
         return
     if control.status(home)["running"]:
@@ -140,7 +141,7 @@ def _last(log: Any) -> str:
     return last_line(log)
 
 
-def _leave(home: Home) -> dict[str, Any]:
+def _leave(session: Session, home: Home) -> dict[str, Any]:
     """Withdraw the node's offer from the site, stop the worker, and delete the site's addresses from this home."""
     known = shared.kept(home)
     if known is None and not membership.is_host(home):
@@ -152,6 +153,10 @@ def _leave(home: Home) -> dict[str, Any]:
         )
     import json
 
+    preview = subprocess.run(
+        [sys.executable, *affected_work.ARGUMENTS], capture_output=True, text=True, check=False
+    )
+    confirm_warnings(session, affected_work.read_warnings(preview))
     asked = subprocess.run(
         [sys.executable, "-P", "-m", "dmsweb.launch.leaving"],
         env={**os.environ, **(known.environment() if known else {})},

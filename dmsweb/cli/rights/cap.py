@@ -17,6 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.user import accounts, note
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.impact import change_confirmed
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.reading import read_text
 from dmsweb.cli.common.session import Session, verb, verbs
@@ -201,7 +202,7 @@ def anchor(session: Session, context: str, **given: str | None) -> None:
     from capabilities.anchor.contexts import anchors_add
 
     entries = _entries(kind, value)
-    anchors_add(context, **entries)
+    change_confirmed(session, "/dms/cap/anchor", lambda: anchors_add(context, **entries))
     note(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _keys(entries)})
     answer = {"context": context, "anchored": sum(map(len, entries.values()))}
     session.show(answer, f"{context}: {answer['anchored']} added")
@@ -220,7 +221,7 @@ def remove(session: Session, context: str, **given: str | None) -> None:
     entries: dict[str, Any] = (
         {kind: (anchor_named(context, kind, value),)} if named else _entries(kind, value)
     )
-    gone = anchors_remove(context, **entries)
+    gone = change_confirmed(session, "/dms/cap/remove", lambda: anchors_remove(context, **entries))
     if not gone:
         hint = f"{DMS} cap list -c {context} lists its anchors"
         raise Refusal("not_found", f"{context} holds no such {kind}", status=404, hint=hint)

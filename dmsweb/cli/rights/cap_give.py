@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,6 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.times import NS, point
 from dmsweb.cli.accounts.user import accounts, note
+from dmsweb.cli.common.impact import change_confirmed
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.common.ways import told, ways_lines
 from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, is_key, read_tokens, ways_after
@@ -131,7 +133,11 @@ def revoke(session: Session, context: str, tokens: str) -> None:
         if row is None:
             raise not_found("token", tokens)
     if row is not None:
-        services.revoke(row, _signer(session, row.context) if row.context else None)
+        signer = _signer(session, row.context) if row.context else None
+        # Asking first needs a transaction, which must not wait for a hardware wallet.
+        change_confirmed(
+            session, "/dms/cap/revoke", partial(services.revoke, row, signer), ask=signer is None
+        )
         note("/dms/cap/revoke", {"ID": row.pk})
         number, ways = row.pk, ways_after([(row.subject, row.capabilities)])
         answer = {"id": number, "revoked": True, "ways": ways}
@@ -147,7 +153,7 @@ def revoke(session: Session, context: str, tokens: str) -> None:
     else:
         listed = list(read_tokens(tokens))
     revocations = tuple(found.revoke(key, one) for one in listed)
-    anchors_add(context, revoke=revocations)
+    change_confirmed(session, "/dms/cap/revoke", lambda: anchors_add(context, revoke=revocations))
     note("/dms/cap/revoke", {"Context": context, "Keys": [one.key for one in revocations]})
     session.output.json(TokenList(revocations).document())
     for line in ways_lines(ways_after((one.subject, one.capabilities) for one in listed)):
@@ -170,7 +176,8 @@ def waive(session: Session, context: str, tokens: str) -> None:
             raise not_found("token", tokens)
     else:
         listed = list(read_tokens(tokens))
-    waivers = waiver.waive(listed, _signer(session, context))
+    signer = _signer(session, context)
+    waivers = change_confirmed(session, "/dms/cap/waive", lambda: waiver.waive(listed, signer), ask=False)
     note("/dms/cap/waive", {"Context": context, "Keys": [token.key for token in listed]})
     session.output.json(TokenList(waivers).document())
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from capabilities.rules.product import DMS, INSTALLED
 from capabilities.rules.refusal import Refusal
-from dmsweb.launch import control, shared
+from dmsweb.launch import affected_work, control, shared
 from dmsweb.launch.assets import assets
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.service import change, places, postgresql, publication, release, unit
@@ -108,6 +108,16 @@ def upgrade(say: Callable[[str], None]) -> dict[str, Any]:
         "before": before.name if before else "",
         "url": control.status(places.HOME)["url"],
     }
+
+
+def preview_uninstall(*, purge: bool) -> list[str]:
+    """Return a warning about each piece of work that needs the service of this machine."""
+    _check()
+    python = places.CURRENT / "bin" / "python"
+    if not (places.UNIT.exists() and python.exists()):
+        return []
+    options = [affected_work.PURGE] if purge else []
+    return affected_work.read_warnings(places.as_user(python, *affected_work.ARGUMENTS, *options))
 
 
 def uninstall(say: Callable[[str], None], *, purge: bool) -> dict[str, Any]:

@@ -1,0 +1,87 @@
+"""The needs that each behavior can take away. A test demands a decision for every behavior that changes something."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from deployments.needs import data, rights
+from deployments.needs.machines import find_machine_needs
+from deployments.needs.watching import Finder, begin_watch
+from node.actors.impact import WATCHES, Watch
+
+PLACE: Final = (find_machine_needs,)
+MACHINE: Final = (find_machine_needs, data.find_container_needs)
+OTHER_WORK: Final = (data.find_predecessor_needs, data.find_service_needs)
+TOKENS: Final = (rights.find_role_needs, data.find_predecessor_needs, find_machine_needs)
+# Secrets, datasets and allowances also come with a team.
+MEMBERSHIP: Final = (*TOKENS, data.find_secret_needs, data.find_dataset_needs)
+
+AT_RISK: Final[dict[str, tuple[Finder, ...]]] = {
+    "/dms/allowance/withdraw": PLACE,
+    "/dms/backup/remove": (data.find_backup_needs,),
+    "/dms/cap/anchor": TOKENS,
+    "/dms/cap/remove": TOKENS,
+    "/dms/cap/revoke": TOKENS,
+    "/dms/cap/revoke/anchor": TOKENS,
+    "/dms/cap/waive": TOKENS,
+    "/dms/node/allocation/stop": OTHER_WORK,
+    "/dms/node/capability/set": PLACE,
+    "/dms/node/container/stop": OTHER_WORK,
+    "/dms/node/cost/budget/set": (rights.find_budget_needs,),
+    "/dms/node/deployment/array/cancel": OTHER_WORK,
+    "/dms/node/deployment/array/delete": OTHER_WORK,
+    "/dms/node/deployment/consent/accept": PLACE,
+    "/dms/node/deployment/consent/own": (*PLACE, rights.find_budget_needs),
+    "/dms/node/deployment/delete": OTHER_WORK,
+    "/dms/node/deployment/price/limit": (rights.find_price_needs,),
+    "/dms/node/deployment/prune": (*OTHER_WORK, data.find_container_needs),
+    "/dms/node/deployment/schedule/delete": (data.find_predecessor_needs,),
+    "/dms/node/deployment/secret/delete": (data.find_secret_needs,),
+    "/dms/node/deployment/secret/set": (data.find_secret_needs,),  # it can make a name ambiguous
+    "/dms/node/deployment/share": (data.find_predecessor_needs, *PLACE, rights.find_budget_needs),
+    "/dms/node/deployment/share/leave": (data.find_predecessor_needs,),
+    "/dms/node/deployment/shutdown": OTHER_WORK,
+    "/dms/node/deployment/team": (data.find_predecessor_needs, *PLACE, rights.find_budget_needs),
+    "/dms/node/deployment/update": (data.find_service_needs,),
+    "/dms/node/deployment/update/cancel": (data.find_service_needs,),
+    "/dms/node/deployment/update/rollback": (data.find_service_needs,),
+    "/dms/node/deployment/update/scale": (data.find_service_needs,),
+    "/dms/node/drain": (*PLACE, *OTHER_WORK),
+    "/dms/node/onboarding/offboard": MACHINE,
+    "/dms/node/onboarding/onboard": PLACE,
+    "/dms/node/peers/block": PLACE,
+    "/dms/node/peers/end": MACHINE,
+    "/dms/node/preferences/set": PLACE,
+    "/dms/node/quota/set": (rights.find_quota_needs,),
+    "/dms/node/vm/image/delete": (data.find_disk_image_needs,),
+    "/dms/node/vm/stop": OTHER_WORK,
+    "/dms/node/volume/assign": (data.find_volume_needs,),
+    "/dms/node/volume/copy": (data.find_volume_needs,),
+    "/dms/node/volume/dataset/audience": (data.find_dataset_needs, *PLACE),
+    "/dms/node/volume/dataset/publish": (data.find_dataset_needs, *PLACE),  # it can set the audience
+    "/dms/node/volume/dataset/withdraw": (data.find_dataset_needs,),
+    "/dms/node/volume/delete": (data.find_volume_needs,),
+    "/dms/node/volume/restore": (data.find_volume_needs,),
+    "/dms/node/workers/end": (*MACHINE, *OTHER_WORK),
+    "/dms/organisation/member": MEMBERSHIP,
+    "/dms/organisation/remove": MEMBERSHIP,
+    "/dms/role/set": MEMBERSHIP,
+    "/dms/team/member": MEMBERSHIP,
+    "/dms/team/remove": MEMBERSHIP,
+    "/dms/tokenomics/contract/terminate": (rights.find_contract_needs,),
+    "/dms/user/disable": (rights.find_role_needs,),
+    "/dms/user/role": TOKENS,
+}
+# These wait for registries and other sites, which no transaction may do. So they warn without asking first.
+WARN_ONLY: Final = (
+    "/dms/node/deployment/update",
+    "/dms/node/deployment/update/rollback",
+    "/dms/node/deployment/update/scale",
+)
+
+
+def register_watches() -> None:
+    """Let the dispatcher check these behaviors."""
+    for path, finders in AT_RISK.items():
+        WATCHES[path] = Watch(partial(begin_watch, finders), can_roll_back=path not in WARN_ONLY)

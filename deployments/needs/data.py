@@ -1,0 +1,147 @@
+"""The secrets, datasets, volumes, containers and other work that pending work needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from capabilities.rules.snapshot import read_once
+from deployments.lifecycle.allocation.services.kept import containers_kept
+from deployments.lifecycle.chain.selectors import Chained, chained_get, open_waits
+from deployments.lifecycle.chain.waits import demand_possible, has_ended
+from deployments.lifecycle.run.rules import RUN_OF, needed_by, service_in
+from deployments.lifecycle.schedule.checks import work_of
+from deployments.lifecycle.schedule.messages import OneOff
+from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.models import Allocation, Deployment, Schedule, Transfer, Wait
+from deployments.needs.watching import Check, Need, for_pending_work
+from deployments.rules.states import TRANSFER_OPEN, Desired
+from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.secrets import names_in
+from deployments.storage.dataset.selectors import demand_datasets
+from deployments.storage.image.services import with_images
+from deployments.storage.secret.services import secrets_missing, with_logins
+from deployments.storage.volume.places import VolumeHomes, places_of, shown
+from deployments.waiting import Planned
+from node.backup.selectors import repository
+from node.machine.services.kept import kept_counted
+from node.models import Volume
+
+
+@for_pending_work
+def find_secret_needs(work: Planned) -> Iterator[Check]:
+    """Its owner has to find each of its secrets and registry logins."""
+    owner = work.by.owner
+    # A deployment has got its logins at its submission.
+    ensemble = work.ensemble if isinstance(work.by, Deployment) else with_logins(owner, work.ensemble)
+
+    def check_secret(name: str) -> str:
+        return "; ".join(reason.message for reason in secrets_missing(owner, {"": [name]}))
+
+    return (partial(check_secret, name) for name in sorted(names_in(ensemble)))
+
+
+@for_pending_work
+def find_dataset_needs(work: Planned) -> Iterator[Check]:
+    """Its datasets have to stay published to its owner."""
+    yield partial(demand_datasets, work.by.owner, work.ensemble)
+
+
+@for_pending_work
+def find_disk_image_needs(work: Planned) -> Iterator[Check]:
+    """A schedule looks its disk images up for each run."""
+
+    def require_images() -> None:
+        with_images(work.by.owner, work.ensemble)
+
+    yield require_images
+
+
+def find_volume_homes(work: Planned) -> dict[str, VolumeHomes]:
+    """Return the existing volumes of each ensemble node."""
+    key = work.by.pk if isinstance(work.by, Deployment) else ""
+    places = places_of(work.by.owner, work.ensemble, work.by.name, key)
+    return {name: homes.existing() for name, homes in places.items()}
+
+
+@for_pending_work
+def find_volume_needs(work: Planned) -> Iterator[Check]:
+    """Its volumes, named or not, have to keep their owner and their files."""
+    for homes in find_volume_homes(work).values():
+        yield from (
+            partial(_check_volume, volume) for volume in homes.on(homes.peer) if not volume.missing_at
+        )
+
+
+def _check_volume(volume: Volume) -> str:
+    same = {"owner": volume.owner_id, "name": volume.name}
+    if not Volume.objects.filter(**same, pk=volume.pk, delete_wanted=False).exists():
+        return f"it loses the volume {shown(volume)}"
+    if Transfer.objects.filter(**same, target=volume.node, replace=True, state__in=TRANSFER_OPEN).exists():
+        return f"files of its volume {shown(volume)} are replaced"
+    return ""
+
+
+@for_pending_work
+def find_backup_needs(work: Planned) -> Iterator[Check]:
+    """Work with `failure_recovery: restore` needs the site's backups."""
+    if any(node.restores for node in work.ensemble.nodes.values()):
+        yield lambda: "" if repository() else "no backup brings it back if its machine is lost"
+
+
+def find_container_needs() -> Iterator[Need]:
+    """Kept containers have files of their own. Those of stopped deployments count, too."""
+    instances = Allocation.objects.filter(pk__in=kept_counted().values("allocation_id"))
+    for instance in instances.select_related("deployment__owner").defer("spec").order_by("pk"):
+        yield Need(instance.deployment, partial(_check_container, instance))
+
+
+def _check_container(instance: Allocation) -> str:
+    if instance.pk in _list_kept_instances():
+        return ""
+    return f"the kept container of {instance.name} is deleted with its files"
+
+
+@read_once
+def _list_kept_instances() -> set[str]:
+    return set(containers_kept().values_list("pk", flat=True))
+
+
+def find_predecessor_needs() -> Iterator[Need]:
+    """A job that waits for another needs that one to succeed, and the right to see it."""
+    for wait in open_waits().filter(met=False).select_related("deployment__owner", "array__owner"):
+        if waiter := wait.deployment or wait.array:
+            yield Need(waiter, partial(_check_predecessor, waiter, wait))
+
+
+def _check_predecessor(waiter: Chained, wait: Wait) -> str:
+    predecessor = chained_get(wait.after)
+    if predecessor is None:
+        return f"it waits for {wait.name}, which is deleted"
+    if predecessor.stopping and not (wait.any_end or has_ended(predecessor)):
+        return f"it waits for {wait.name}, which is stopped"
+    demand_possible(waiter.owner, wait, predecessor)
+    return ""
+
+
+def find_service_needs() -> Iterator[Need]:
+    """A scheduled command needs the service as which it runs, and the services on which that depends."""
+    for schedule in Schedule.objects.exclude(one_off={}).select_related("owner").order_by("created_at"):
+        yield Need(schedule, partial(_check_service, schedule, with_dependencies=False))
+        if not OneOff.model_validate(schedule.one_off).no_dependencies:
+            yield Need(schedule, partial(_check_service, schedule, with_dependencies=True))
+
+
+def _check_service(schedule: Schedule, *, with_dependencies: bool) -> str:
+    run = work_of(schedule, dependencies=False).given.parsed.required()  # dependencies would wake a sleeper
+    deployment = Deployment.objects.filter(pk=run.metadata.get(RUN_OF, "")).first()
+    if not with_dependencies or deployment is None or deployment.paused:
+        return ""
+    ensemble = ensemble_in(deployment.version_id)
+    dependencies = needed_by(ensemble, service_in(ensemble, schedule.one_off["Service"]))
+    for instance in deployment.allocations.filter(type=AllocationType.SERVICE):
+        if instance.declared.service in dependencies and (
+            deployment.stopping or instance.desired == Desired.STOP
+        ):
+            return f"it depends on {instance.name} of {deployment.name}, which is stopped"
+    return ""

@@ -1,0 +1,103 @@
+"""The rights, quota and money that pending work needs. The checks are those of its next start."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+from functools import partial
+
+from django.utils import timezone
+
+from capabilities.models import Identity, Team
+from capabilities.rules.snapshot import read_once
+from deployments import gate
+from deployments.access.sharing.teams import START, demand_rights
+from deployments.lifecycle.schedule.checks import NEW, RUN, demand_price
+from deployments.models import Contract, Deployment, Schedule
+from deployments.needs.watching import Check, for_pending_work
+from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.consent.rules import Machines
+from deployments.placement.price.services import total_of
+from deployments.placement.quota.services import demand_within, quota_reasons
+from deployments.spec.ensemble.copies import with_copies
+from deployments.waiting import Planned
+from node.capability.rules.money import Money, Total
+from node.selectors import host_node
+
+
+@for_pending_work
+def find_role_needs(work: Planned) -> Iterator[Check]:
+    """Its owner needs an open account and a role that starts it. Schedules and arrays need one in their team, too."""
+    row = work.by
+    if not isinstance(row, Deployment):
+        path = RUN if isinstance(row, Schedule) and row.one_off else NEW
+        yield partial(_require_role, row.owner_id, row.team_id, path)
+    elif not row.site:
+        yield partial(_require_role, row.owner_id, None, START if row.paused else NEW)
+
+
+@read_once
+def _require_role(owner_id: int, team_id: int | None, path: str) -> None:
+    demand_rights(Identity.objects.get(pk=owner_id), Team.objects.filter(pk=team_id or 0).first(), path)
+
+
+@for_pending_work
+def find_quota_needs(work: Planned) -> Iterator[Check]:
+    """It has to fit into its owner's quota beside their other work; or by itself, if that fills the quota already."""
+    row, runtime_s = work.by, work.ensemble.max_runtime_s
+    if isinstance(row, Deployment) and row.launched and not row.paused:
+        return  # evicted work keeps its part of the quota
+    demand = demand_of(with_copies(work.ensemble))
+
+    def check_beside_others() -> str:
+        reasons = quota_reasons(row.owner, demand, without=row.pk, running_time_s=runtime_s or None)
+        return "; ".join(reason.message for reason in reasons)
+
+    if check_beside_others():
+        yield partial(demand_within, row.owner, demand, runtime_s)
+    else:
+        yield check_beside_others
+
+
+@for_pending_work
+def find_budget_needs(work: Planned) -> Iterator[Check]:
+    """Work that may go to another site needs a budget that is not used up."""
+    yield partial(_require_budget, work)
+
+
+def _require_budget(work: Planned) -> None:
+    row = type(work.by).objects.get(pk=work.by.pk)  # it may have another team by now
+    asking = gate.Work(
+        owner=row.owner,
+        node=host_node(),
+        ensemble=work.ensemble,
+        machines=Machines(row.machines),
+        team=row.team,
+        deployment=row if isinstance(row, Deployment) else None,
+    )
+    gate.admit(asking, timezone.now(), counted=True)
+
+
+@for_pending_work
+def find_price_needs(work: Planned) -> Iterator[Check]:
+    """Schedules and hours start nothing above their owner's price limit. This takes the last known price."""
+    if isinstance(work.by, Schedule):
+        price = Total(tuple(map(Money.parse, work.by.agreed_price)))
+        yield partial(demand_price, work.by, price, price)
+    elif isinstance(work.by, Deployment) and (hours := Schedule.objects.filter(service=work.by).first()):
+        price = total_of(work.by)
+        yield partial(demand_price, hours, price, price)
+
+
+@for_pending_work
+def find_contract_needs(work: Planned) -> Iterator[Check]:
+    """The contracts that it names have to last as long as was agreed."""
+    for contract in Contract.objects.filter(pk__in=[spec.did for spec in work.ensemble.contracts.values()]):
+        yield partial(_check_contract, contract.pk, contract.ends_at)
+
+
+def _check_contract(did: str, agreed_end: datetime) -> str:
+    contract = Contract.objects.get(pk=did)
+    if contract.ends_at < agreed_end:
+        return f"{contract} ends on {contract.ends_at:%Y-%m-%d %H:%M} UTC"
+    return ""

@@ -1,0 +1,50 @@
+"""A child process that prints, as a JSON list, which work needs this machine. It changes nothing.
+
+`worker leave` and `uninstall` run it first, because they do not reach the site's database themselves.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from subprocess import CompletedProcess
+from typing import Final
+
+from dmsweb.home import Home
+from dmsweb.launch import shared
+from dmsweb.launch.hosts import membership
+
+ARGUMENTS: Final = ("-P", "-m", "dmsweb.launch.affected_work")
+PURGE: Final = "--purge"
+
+
+def read_warnings(child: CompletedProcess[str]) -> list[str]:
+    """Return the warnings that the process has printed. A machine may be removed even if its site is broken."""
+    try:
+        return list(json.loads(child.stdout.strip().splitlines()[-1]))
+    except (ValueError, IndexError):
+        return ["the site could not say which paused, scheduled or waiting work needs this machine"]
+
+
+def main() -> None:
+    """Print the warnings."""
+    home = Home.from_environment()
+    if joined := shared.kept(home):
+        os.environ.update(joined.environment())
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
+    import django
+
+    django.setup()
+    from deployments.needs.leaving import preview_leaving, preview_site_end
+    from dmsweb.setup.worker_node import find_own_node
+    from node.hosts.models import Host
+
+    node = find_own_node()
+    leaves = Host.objects.exclude(node=node).exists() if membership.is_host(home) else joined is not None
+    warnings = preview_leaving(node) if leaves else preview_site_end(purge=PURGE in sys.argv)
+    sys.stdout.write(json.dumps(warnings) + "\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,85 @@
+"""Tells the caller of a command which paused, scheduled or waiting work it leaves without something.
+
+No command predicts its own effect. `deployments.needs` notes which needs are met before it, and checks them again
+afterwards. For a caller who wants to be asked first, the command runs in a transaction that is rolled back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
+from typing import Final
+
+from django.db import transaction
+
+from capabilities import selectors
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from node.actors.rules.impact import AFFECTS_WORK, CONFIRM_HEADER, FIELD
+
+logger = logging.getLogger(__name__)
+UNKNOWN: Final = "the site could not check which work needs this; its log has the cause"
+# Returns a line about each piece of work that has lost something.
+Recheck = Callable[[], list[str]]
+
+
+@dataclass(frozen=True, slots=True)
+class Watch:
+    """The check of one behavior. `begin` returns None if no work needs anything that the behavior can take.
+
+    A behavior that `can_roll_back` writes only rows before its commit, and waits for no other machine.
+    """
+
+    begin: Callable[[Identity], Recheck | None]
+    can_roll_back: bool = True
+
+
+# By the paths of behaviors. `deployments` fills it when Django starts.
+WATCHES: Final[dict[str, Watch]] = {}
+
+
+@dataclass(slots=True)
+class Impact:
+    """Collects the warnings of a request. With `ask_first`, a command that has any is refused instead."""
+
+    ask_first: bool = False
+    warnings: list[str] = field(default_factory=list)
+
+
+@contextmanager
+def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator[None]:
+    """Add the warnings about a block, which does what the behavior `path` does, to `impact`."""
+    watch = WATCHES.get(path)
+    if impact is None or watch is None or (recheck := _begin(watch, caller)) is None:
+        yield
+        return
+    asks = impact.ask_first and watch.can_roll_back
+    with transaction.atomic() if asks else nullcontext():
+        yield
+        warnings = _finish(recheck)
+        if warnings and asks:
+            # Tokens are cached by their ids, which SQLite gives to other tokens after a rollback.
+            selectors.forget()
+            hint = f"to go on, send the request without the header {CONFIRM_HEADER}"
+            refusal = Refusal(AFFECTS_WORK, "; ".join(warnings), status=409, hint=hint)
+            refusal.members[FIELD] = warnings
+            raise refusal
+    impact.warnings += warnings
+
+
+def _begin(watch: Watch, caller: Identity) -> Recheck | None:
+    try:
+        return watch.begin(caller)
+    except Exception:  # somebody's broken work must not keep an administrator from taking their rights
+        logger.exception("listing the needs of waiting work")
+        return lambda: [UNKNOWN]
+
+
+def _finish(recheck: Recheck) -> list[str]:
+    try:
+        return recheck()
+    except Exception:  # the command has succeeded, and must not look as if it had failed
+        logger.exception("checking the needs of waiting work")
+        return [UNKNOWN]

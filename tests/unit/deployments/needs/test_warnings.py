@@ -1,0 +1,216 @@
+"""Commands name the waiting work from which they take something. The containers are played."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+
+import pytest
+from django.urls import reverse
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize
+from deployments.lifecycle.schedule.clock import schedule_advance
+from deployments.messages import After
+from deployments.models import Dataset, Schedule
+from deployments.needs.commands import AT_RISK
+from deployments.needs.leaving import preview_leaving, preview_site_end
+from deployments.needs.watching import begin_watch
+from deployments.storage.secret.rules.registries import login_name
+from node.actors.impact import UNKNOWN, Impact
+from node.actors.invocation import invoke
+from node.models import KeptContainer, Onboarding, Volume
+from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.sleep.test_sleep import notebook, running, unmeasured
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.test_behaviors import site
+from tests.unit.deployments.updating import played, service, tree
+
+__all__ = ["site", "unmeasured"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+SLEEPER = "the sleeping deployment lab of alice: "
+
+
+def run(caller, path, *, ask_first=False, **payload):
+    impact = Impact(ask_first)
+    invoke(identity=caller, path=f"/dms/{path}", payload=payload, source="rest", impact=impact)
+    return impact.warnings
+
+
+def decline(caller, path, **payload):
+    """Return the warnings of a command that asks first, and so changes nothing."""
+    with pytest.raises(Refusal) as raised:
+        run(caller, path, ask_first=True, **payload)
+    assert raised.value.code == "affects_work", raised.value.told
+    return "\n".join(raised.value.problem()["AffectedWork"])
+
+
+def keep_container(deployment):
+    instance = deployment.allocations.get()
+    KeptContainer.objects.create(
+        node=instance.node,
+        allocation_id=instance.pk,
+        owner=deployment.owner,
+        deployment_id=deployment.pk,
+        size_bytes=1,
+        measured_at=timezone.now(),
+    )
+    return deployment
+
+
+def schedule(site, allocation, **fields):
+    ensemble = tree(job=allocation | {"type": "task"})
+    site.ask(site.alice, "schedule/set", When="@daily", Name="nightly", Ensemble=ensemble, **fields)
+
+
+def test_commands_name_a_sleeper_and_change_nothing_when_declined(site, django_capture_on_commit_callbacks):
+    run(site.admin, "allowance/give", Allowance="privileged", For=["alice"])
+    site.ask(site.alice, "secret/set", Name="KEY", Secret="a value")
+    lab = service(cores=1.5)
+    lab["execution"] |= {"privileged": True, "environment": ["KEY=${secret:KEY}"]}
+    keep_container(fall_asleep(running(site, notebook(lab=lab))))
+    commands = [
+        (site.admin, "user/disable", {"Name": "alice"}, "is closed"),
+        (site.admin, "user/role", {"Name": "alice", "Role": "viewer"}, "deployment/start"),
+        (site.admin, "node/quota/set", {"Identity": "alice", "Cores": 1}, "core"),
+        (site.admin, "node/cost/budget/set", {"For": "alice", "Amount": "0 EUR"}, "budget"),
+        (site.admin, "allowance/withdraw", {"Allowance": "privileged", "For": ["alice"]}, "privileged"),
+        (site.admin, "node/drain", {}, "drain"),
+        (site.admin, "node/onboarding/offboard", {}, "container of lab is deleted"),
+        (site.alice, "node/deployment/secret/delete", {"Name": "KEY", "Force": True}, "KEY"),
+    ]
+    for caller, path, payload, loss in commands:
+        with django_capture_on_commit_callbacks() as effects:
+            warning = decline(caller, path, **payload)
+        assert warning.startswith(SLEEPER) and loss in warning, path
+        assert decline(caller, path, **payload) == warning
+        assert not [effect for effect in effects if "workers.tasks" in repr(effect)]
+    with pytest.raises(Refusal, match="is used by"):
+        run(site.alice, "node/deployment/secret/delete", Name="KEY")
+    assert "container of lab is deleted" in preview_leaving(site.node)[0]
+    assert preview_site_end(purge=True) == [f"{SLEEPER}it is deleted with its kept containers"]
+    assert Onboarding.objects.exists() and KeptContainer.objects.exists()
+
+
+def test_only_new_losses_are_reported(site):
+    fall_asleep(running(site))
+    schedule(site, service())
+    assert begin_watch(list({finder for row in AT_RISK.values() for finder in row}), site.admin)() == []
+    assert run(site.admin, "user/disable", ask_first=True, Name="bob") == []
+    assert len(run(site.admin, "node/quota/set", Identity="alice", Cores=1)) == 1
+    assert run(site.admin, "node/quota/set", ask_first=True, Identity="alice", Cores=1.25) == []
+
+
+def test_declined_role_leaves_no_cached_token(site):
+    schedule(site, service())
+    decline(site.admin, "user/role", Name="alice", Role="viewer")
+    run(site.admin, "user/role", Name="alice", Role="operator")
+    assert authorize(site.alice, "/dms/node/deployment/new").allowed
+
+
+def test_smaller_offer_affects_only_work_without_another_machine(site):
+    fall_asleep(running(site))
+    schedule(site, service(cores=1.5))
+    world.make_node()
+    recheck = begin_watch(AT_RISK["/dms/node/onboarding/onboard"], site.admin)
+    Onboarding.objects.filter(node=site.node).update(cpu_centicores=100)
+    assert [warning.startswith(SLEEPER) for warning in recheck()] == [True]
+    Onboarding.objects.update(cpu_centicores=100)
+    assert recheck()[0].startswith("the schedule nightly of alice")
+
+
+def test_service_outside_its_hours_is_named_once(site):
+    deployment = running(site, notebook() | {"hours": "mon-sun 08:00-18:00"})
+    schedule_advance(Schedule.objects.get().pk, timezone.now().replace(hour=20) + timedelta(days=1))
+    played(deployment)
+    assert run(site.admin, "user/disable", Name="alice") == [
+        "the paused deployment lab of alice: the account of alice is closed"
+    ]
+
+
+def test_evicted_work_is_named(site):
+    deployment = running(site)
+    run(site.admin, "node/drain", NoticeSeconds=0)
+    played(deployment)
+    assert "waiting deployment lab of alice" in decline(site.admin, "node/onboarding/offboard")
+
+
+def test_leaving_a_team_takes_its_registry_login(site):
+    run(site.admin, "organisation/new", Name="uni")
+    run(site.admin, "team/new", Name="uni/ml")
+    run(site.admin, "organisation/member", Organisation="uni", User="alice", Level="member")
+    run(site.admin, "team/member", Team="uni/ml", User="alice", Role="deployer")
+    site.ask(site.admin, "secret/set", Name=login_name("docker.io"), Secret="user:password", Team="uni/ml")
+    schedule(site, service())
+    assert "docker.io" in decline(site.admin, "team/member", Team="uni/ml", User="alice", Role="")
+    assert "schedule nightly" in decline(site.admin, "team/remove", Name="uni/ml")
+
+
+def test_work_of_others_is_only_counted(site):
+    dataset = Dataset.objects.create(owner=site.bob, name="scans", for_site=True)
+    dataset.versions.create(number=1, state="ready", digest="a" * 64, size_bytes=1)
+    schedule(site, service(files=[{"path": "/data", "dataset": "bob/scans"}]))
+    assert "schedule nightly" in decline(site.admin, "node/volume/dataset/withdraw", Name="bob/scans")
+    assert run(site.bob, "node/volume/dataset/withdraw", Name="scans") == [
+        "this affects 1 of the deployments, schedules and arrays that you may not see"
+    ]
+
+
+def test_unnamed_volume_of_a_sleeper(site):
+    deployment = fall_asleep(running(site))
+    origin = {"deployment_name": "lab", "deployment_key": deployment.pk, "allocation_name": "lab"}
+    Volume.objects.create(
+        node=site.node, owner=site.alice, folder="f", name="v1", destination="/db", **origin
+    )
+    assert (
+        decline(site.alice, "node/volume/delete", Name="v1") == f"{SLEEPER}it loses the volume at /db of lab"
+    )
+
+
+def test_stopping_a_predecessor_names_jobs_that_need_its_success(site):
+    job = world.ensemble({"job": world.allocation()})
+    first = running(site, job, name="prepare")
+    for name, any_end in (("train", False), ("clean", True)):
+        world.submit(site.node, site.alice, job, name=name, after=[After(name=first.pk, any_end=any_end)])
+    assert run(site.alice, "node/deployment/shutdown", ID=first.pk) == [
+        "the waiting deployment train of alice: it waits for prepare, which is stopped"
+    ]
+
+
+def test_scheduled_command_needs_its_deployment(site):
+    shop = running(site, tree(db=service(), web=service(depends_on=["db"])), name="shop")
+    command = {"ID": "shop", "Service": "web", "Command": ["tidy"]}
+    site.ask(site.alice, "schedule/set", When="@daily", Name="tidy", OneOff=command)
+    assert "depends on db of shop" in run(site.alice, "node/deployment/shutdown", ID="shop")[0]
+    played(shop)
+    assert "schedule tidy" in decline(site.alice, "node/deployment/delete", ID="shop")
+
+
+def test_prune_and_delete_name_kept_containers(site):
+    deployment = running(site)
+    site.ask(site.alice, "shutdown", ID="lab")
+    played(keep_container(deployment))
+    assert "stopped deployment lab" in decline(site.alice, "node/deployment/prune", All=True)
+    assert site.ask(site.alice, "delete", ID="lab")["KeptContainers"] == ["lab"]
+
+
+def test_unreadable_work_does_not_block_a_command(site):
+    schedule(site, service())
+    Schedule.objects.update(ensemble={"allocations": 7})
+    assert run(site.admin, "user/disable", Name="alice") == [UNKNOWN]
+
+
+def test_rest_and_dashboard_warn_and_continue(site, client):
+    schedule(site, service())
+    client.force_login(site.admin.user)
+
+    def disable(**headers):
+        return client.post("/api/v1/dms/user/disable", {"Name": "alice"}, "application/json", headers=headers)
+
+    assert [disable(dms_confirm=wish).status_code for wish in ("aks", "ask")] == [400, 409]
+    response, expected = disable(), ["the schedule nightly of alice: the account of alice is closed"]
+    assert response.json()["AffectedWork"] == json.loads(response["DMS-Affected-Work"]) == expected
+    Schedule.objects.update(name="<b>")
+    page = client.post(reverse("node-offboard", args=[site.node.pk]), follow=True)
+    assert "The schedule &lt;b&gt; of alice" in page.text and not Onboarding.objects.exists()
