@@ -15,10 +15,11 @@ from deployments.lifecycle.schedule.messages import OneOff
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Allocation, Deployment, Schedule, Transfer, Wait
 from deployments.needs.watching import Check, Need, for_pending_work
+from deployments.rules.references import NameOwners
 from deployments.rules.states import TRANSFER_OPEN, Desired
-from deployments.spec.ensemble.model import AllocationType
+from deployments.spec.ensemble.model import AllocationType, Ensemble
 from deployments.spec.ensemble.secrets import names_in
-from deployments.storage.dataset.selectors import demand_datasets
+from deployments.storage.dataset.selectors import demand_datasets, with_datasets
 from deployments.storage.image.services import with_images
 from deployments.storage.secret.services import secrets_missing, with_logins
 from deployments.storage.volume.places import VolumeHomes, places_of, shown
@@ -31,12 +32,12 @@ from node.models import Volume
 @for_pending_work
 def find_secret_needs(work: Planned) -> Iterator[Check]:
     """Its owner has to find each of its secrets and registry logins."""
-    owner = work.by.owner
+    owner, name_owners = work.by.owner, NameOwners.parse(work.by.name_owners)
     # A deployment has got its logins at its submission.
     ensemble = work.ensemble if isinstance(work.by, Deployment) else with_logins(owner, work.ensemble)
 
     def check_secret(name: str) -> str:
-        return "; ".join(reason.message for reason in secrets_missing(owner, {"": [name]}))
+        return "; ".join(reason.message for reason in secrets_missing(owner, {"": [name]}, name_owners))
 
     return (partial(check_secret, name) for name in sorted(names_in(ensemble)))
 
@@ -44,7 +45,12 @@ def find_secret_needs(work: Planned) -> Iterator[Check]:
 @for_pending_work
 def find_dataset_needs(work: Planned) -> Iterator[Check]:
     """Its datasets have to stay published to its owner."""
-    yield partial(demand_datasets, work.by.owner, work.ensemble)
+    yield lambda: demand_datasets(work.by.owner, resolve_datasets(work))
+
+
+def resolve_datasets(work: Planned) -> Ensemble:
+    """Return the ensemble with the versions of datasets that a start would mount now. Raise Refusal if one is gone."""
+    return with_datasets(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
 
 
 @for_pending_work
@@ -52,7 +58,7 @@ def find_disk_image_needs(work: Planned) -> Iterator[Check]:
     """A schedule looks its disk images up for each run."""
 
     def require_images() -> None:
-        with_images(work.by.owner, work.ensemble)
+        with_images(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
 
     yield require_images
 

@@ -8,7 +8,7 @@ from functools import partial
 
 from capabilities.rules.snapshot import read_once
 from deployments.models import Deployment
-from deployments.needs.data import find_volume_homes
+from deployments.needs.data import find_volume_homes, resolve_datasets
 from deployments.needs.watching import Check, for_pending_work
 from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.bidding import location_reasons
@@ -101,7 +101,9 @@ def _check_site(placement: Placement, did: str, name: str) -> str:
     if did not in asked or Peer.objects.filter(did=did).exclude(blocked_at=None).exists():
         return f"it runs at {name}, which this site can no longer use"
     row = type(placement.work.by).objects.get(pk=placement.work.by.pk)  # it may have another team by now
-    allowed = allowed_sites_for(row.owner, Machines(row.machines), row.team_id, placement.work.ensemble)
+    allowed = allowed_sites_for(
+        row.owner, Machines(row.machines), row.team_id, resolve_datasets(placement.work)
+    )
     if allowed.allows(did):
         return ""
     return f"it runs at {name}, but {allowed.own_only or f'{row.owner} does not accept that site'}"

@@ -14,6 +14,7 @@ from deployments import gate
 from deployments.access.sharing.teams import START, demand_rights
 from deployments.lifecycle.schedule.checks import NEW, RUN, demand_price
 from deployments.models import Contract, Deployment, Schedule
+from deployments.needs.data import resolve_datasets
 from deployments.needs.watching import Check, for_pending_work
 from deployments.placement.bids.services.bidding import demand_of
 from deployments.placement.consent.rules import Machines
@@ -70,7 +71,7 @@ def _require_budget(work: Planned) -> None:
     asking = gate.Work(
         owner=row.owner,
         node=host_node(),
-        ensemble=work.ensemble,
+        ensemble=resolve_datasets(work),
         machines=Machines(row.machines),
         team=row.team,
         deployment=row if isinstance(row, Deployment) else None,

@@ -150,7 +150,11 @@ def test_leaving_a_team_takes_its_registry_login(site):
 def test_work_of_others_is_only_counted(site):
     dataset = Dataset.objects.create(owner=site.bob, name="scans", for_site=True)
     dataset.versions.create(number=1, state="ready", digest="a" * 64, size_bytes=1)
-    schedule(site, service(files=[{"path": "/data", "dataset": "bob/scans"}]))
+    reader = service()
+    reader["execution"]["files"] = [{"path": "/data", "dataset": "scans"}]
+    schedule(site, reader)
+    namesake = Dataset.objects.create(owner=site.admin, name="scans", for_site=True)
+    namesake.versions.create(number=1, state="ready", digest="b" * 64, size_bytes=1)
     assert "schedule nightly" in decline(site.admin, "node/volume/dataset/withdraw", Name="bob/scans")
     assert run(site.bob, "node/volume/dataset/withdraw", Name="scans") == [
         "this affects 1 of the deployments, schedules and arrays that you may not see"

@@ -6,6 +6,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
+from capabilities.selectors import site_identity
 from deployments import removal
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
@@ -14,6 +15,7 @@ from deployments.remote.services.wanted import message_due
 from deployments.services.sleep import sleep_begin
 from deployments.services.stop import stop_ask
 from node.models import Peer
+from tests.unit.deployments.needs.test_warnings import decline
 from tests.unit.deployments.played_site import steps
 from tests.unit.deployments.remote.test_changing_parts import pair, release
 
@@ -46,3 +48,12 @@ def test_a_provider_hears_that_a_sleeper_without_kept_containers_is_deleted(pair
     removal.deployments_delete([pair.pk], actor=pair.owner.did)
     due = message_due(pair.parts.get(), timezone.now())
     assert due is not None and "Asleep" not in due.payload
+
+
+def test_giving_up_a_provider_names_the_work_that_sleeps_there(pair, there):
+    put_to_sleep(pair, there)
+    for command in ("block", "end"):
+        assert "can no longer use" in decline(
+            site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
+        )
+    assert "has chosen" in decline(pair.owner, "node/deployment/consent/own", Only=True)

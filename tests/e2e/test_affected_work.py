@@ -1,0 +1,54 @@
+"""A command that affects a schedule asks on a real terminal, and warns a script."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from dmsweb.launch import affected_work
+from tests.e2e.working import onboard_when_free
+from tests.support.site import ROOT, Site, running_site
+from tests.unit.deployments import world
+
+WARNING = "warning: the schedule nightly of admin: "
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with running_site() as started:
+        yield started
+
+
+def test_terminal_is_asked_and_script_is_warned(site: Site) -> None:
+    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+
+    def on_terminal(command: str, answer: str) -> tuple[int, str]:
+        ours, theirs = os.openpty()
+        with os.fdopen(ours, "r+b", buffering=0) as terminal, os.fdopen(theirs, "r+b", buffering=0) as device:
+            terminal.write(f"{answer}\n".encode())
+            argv = [ROOT / "dms", *command.split()]
+            done = subprocess.run(
+                argv, env=environment, stdin=device, stderr=device, timeout=120, check=False
+            )
+            device.write(b"\nend\n")
+            return done.returncode, b"".join(iter(terminal.readline, b"end\r\n")).decode()
+
+    onboard_when_free(site)
+    job = world.ensemble({"job": world.allocation()})
+    site.ask("/dms/node/deployment/schedule/set", When="0 0 29 2 *", Name="nightly", Ensemble=job)
+    argv = [sys.executable, *affected_work.ARGUMENTS]
+    preview = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=120, check=True)
+    assert "schedule nightly" in affected_work.read_warnings(preview)[0]
+
+    code, screen = on_terminal("offboard", "n")
+    assert code == 1 and WARNING in screen and site.ask("/dms/node/onboarding/status")["onboarded"]
+    assert WARNING in site.cli("user", "quota", "admin", "--cores", "0.1").stderr
+    code, screen = on_terminal("drain --yes", "n")
+    assert code == 0 and WARNING in screen and "Continue?" not in screen
+    code, screen = on_terminal("offboard", "y")
+    assert (code, screen.count(WARNING)) == (0, 1)
+    assert not site.ask("/dms/node/onboarding/status")["onboarded"]
