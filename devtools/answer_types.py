@@ -10,6 +10,7 @@ from django.conf import settings
 from pydantic.json_schema import JsonSchemaValue
 
 from dmsweb.pages.api_reference import DOCUMENT
+from node.actors.rules import impact
 
 STUB: Final = settings.BASE_DIR / "dmsweb" / "cli" / "common" / "answers.pyi"
 PREFIX: Final = "/api/v1"
@@ -98,7 +99,9 @@ class _Types:
         if name not in self.lines:
             self.lines[name] = ""  # its members may refer to it
             members = ", ".join(
-                f'"{member}": {self._member(schema, member)}' for member in schema["properties"]
+                f'"{member}": {self._member(schema, member)}'
+                for member in schema["properties"]
+                if member != impact.FIELD  # the session prints these warnings, so no command reads them
             )
             self.lines[name] = f'{name} = TypedDict("{name}", {{{members}}})'
         return name
