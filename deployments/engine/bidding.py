@@ -18,11 +18,11 @@ from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced
 from deployments.engine.plan import AskForBids, Commit, Plan
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.placing import time_is_up
-from deployments.engine.subjects import Machine
+from deployments.engine.subjects import Instance, Machine
 from deployments.engine.update import moves
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import OutdatedThere, Requested
+from deployments.placement.bids.rules.request import OutdatedThere, Requested, needed
 from deployments.placement.bids.services import bidding, rounds
 from deployments.placement.bids.services.predecessors import Change, beside_own, replaced_by
 from deployments.placement.queue.services import queue
@@ -30,15 +30,18 @@ from deployments.placement.services.choice import offer_of, priced_of, round_dec
 from deployments.placement.services.commit import commit_placement
 from deployments.remote.services.parts import parts_open
 from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
 from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
-from deployments.rules.versions import narrowed
+from deployments.rules.versions import Wanted, narrowed
 from deployments.services.sleep import sleep_end
 from deployments.services.timeline import record
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.recovery.told import stranded_tell
 from deployments.storage.volume.places import request_of
 from node.machine.rules.hardware import UsageDocument
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.succession import excess
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node, Peer
 from node.peers.selectors.names import site_name
@@ -76,7 +79,24 @@ def change_in(facts: Facts) -> Change:
 
 def only_goes_on(facts: Facts) -> bool:
     """Say whether a commit finds machines for what has been admitted, as after a loss or the notice of their owners."""
-    return not facts.launching and (facts.update is None or bool(facts.move and facts.move.by_notice))
+    if facts.launching:
+        return False
+    update = facts.update
+    if update is None or (update.move and update.move.by_notice):
+        return True
+    if any(_has_lost_machine(instance) for instance in facts.current.values()):
+        return True
+    # The quota counted the abandoned version. What a smaller one has freed may be in use by now.
+    return update.back and excess(_sum_resources(facts.version), _sum_resources(update.other)) == Resources()
+
+
+def _has_lost_machine(instance: Instance) -> bool:
+    lost = instance.cause in (Cause.NODE_LOST, Cause.LEASE_OVER, Cause.STOPPED_THERE)
+    return instance.retired and (lost or instance.machine.reclaimed)
+
+
+def _sum_resources(version: Mapping[str, Wanted]) -> Resources:
+    return sum_of([needed(wanted.spec.resources) for wanted in version.values()])
 
 
 def begins_at(facts: Facts, sites: Set[str]) -> bool:

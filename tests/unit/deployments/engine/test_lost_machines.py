@@ -15,11 +15,12 @@ from deployments.engine.due import on_lost_nodes
 from deployments.lifecycle.allocation.services.recovery import execution_id
 from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed, note_lost_nodes
 from deployments.models import Allocation, Deployment, Job
+from deployments.placement.quota.services import quota_set
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.models import Node, Reservation
 from node.workers.services import leave
-from tests.unit.deployments import world
+from tests.unit.deployments import updating, world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
@@ -208,3 +209,41 @@ def test_a_job_that_nobody_would_place_anew_waits_for_its_machine(
     vanish(row.node)
     long_gone(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING
+
+
+def build_movable_service(version: int, cores: float = 0.25) -> dict[str, Any]:
+    ensemble = updating.tree(web=updating.service(version, cores=cores, update={"order": "stop-first"}))
+    ensemble["nodes"]["here"]["failure_recovery"] = "redeploy"
+    return ensemble
+
+
+def lower_quota_during_update(host: Node, cores: float = 0.25) -> tuple[Deployment, Allocation]:
+    """Return a deployment whose old instance has stopped, and its new instance, which is about to start."""
+    deployment = world.submit(host, world.make_owner(), build_movable_service(1))
+    updating.played(deployment)
+    updating.changed(deployment, build_movable_service(2, cores))
+    starting = deployment.instances.filter(version__number=2, desired="run").exclude(execution_id="")
+    while deployment_advance(deployment.pk) and not starting.exists():
+        assert updating.worked(deployment)
+    quota_set(deployment.owner, {"cpu_centicores": 1})
+    return deployment, starting.get()
+
+
+def test_update_above_a_lowered_quota_survives_the_loss_of_its_machine(three) -> None:
+    deployment, lost = lower_quota_during_update(three[0])
+    vanish(lost.node)
+    long_gone(lost.node)
+    for _round in ("its former machine", "any machine"):
+        deployment.bid_requests.update(created_at=timezone.now() - LATE)  # skips the pause between rounds
+        updating.played(deployment)
+    instance = deployment.allocations.get()
+    assert (instance.status, instance.workload.image) == ("running", "web:2")
+    assert instance.node != lost.node
+
+
+@pytest.mark.parametrize(("cores", "images"), [(0.25, ["web:1"]), (0.1, [])])
+def test_failed_update_above_a_lowered_quota_rolls_back_unless_that_needs_more(three, cores, images) -> None:
+    deployment, failing = lower_quota_during_update(three[0], cores)
+    world.ended(failing, "start_failed", None)
+    updating.played(deployment)
+    assert [row.workload.image for row in deployment.instances.filter(status="running")] == images
