@@ -134,13 +134,21 @@ def _placed(facts: Facts, now: datetime) -> Standing:
             return Standing(Status.PROVISIONING, "provisioning", trouble, started=True)
         started = count(len(facts.current), "allocation")
         news = f"{started} started" if facts.launching else "everything is up"
-        return Standing(Status.RUNNING, news, "", (), started=True)
+        return Standing(Status.RUNNING, _describe_failures(facts) or news, "", (), started=True)
     if not facts.live:
         return _ended(facts)
     if restless:
         return Standing(Status.PROVISIONING, f"not up: {trouble}", trouble)
     news = "a part of it starts again" if facts.status in TERMINAL else "everything is up"
-    return Standing(Status.RUNNING, news, trouble or _unprepared(facts) or _kept(facts))
+    return Standing(
+        Status.RUNNING, _describe_failures(facts) or news, trouble or _unprepared(facts) or _kept(facts)
+    )
+
+
+def _describe_failures(facts: Facts) -> str:
+    """Return how many allocations have failed, or "". The status passes through Running even if none could start."""
+    failed = sum(instance.status is AllocationStatus.FAILED for instance in facts.current.values())
+    return f"{failed} of {count(len(facts.current), 'allocation')} failed" if failed else ""
 
 
 def _starting(facts: Facts, now: datetime) -> bool:

@@ -187,3 +187,16 @@ def test_retention_keeps_only_the_newest_replaced_instances(
     assert set(deployment.instances.values_list("pk", flat=True)) == {keys[1], *keys[3:]}
     assert deployment.events.count() == lines
     assert (move(deployment).attempt, deployment.allocations.get().pk) == (7, f"{first.pk}~7")
+
+
+@pytest.mark.parametrize("others", [[], ["db"]])
+def test_timeline_does_not_count_a_failed_start_as_started(others: list[str]) -> None:
+    ensemble = world.ensemble({name: world.allocation("service") for name in ("broken", *others)})
+    deployment = world.submit(world.make_node(), world.make_owner(), ensemble)
+    deployment_advance(deployment.pk)
+    for name in others:
+        world.started(deployment.allocations.get(name=name))
+    world.ended(deployment.allocations.get(name="broken"), "start_failed", None)
+    deployment_advance(deployment.pk)
+    starts = deployment.events.filter(text__endswith=" started").values_list("text", flat=True)
+    assert list(starts) == [f"here.{name} started" for name in others]
