@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
+from django.core.cache import cache
 from django.utils import timezone
 
 from capabilities.anchor.contexts import anchors_add
@@ -81,6 +82,8 @@ VERSION_MAX = 32
 MS = 1_000_000
 # Pages of revocations in one hello; a peer that still has more is asked again at the next one.
 PAGES_MAX = 50
+# The pauses before a failed hello is repeated. After the last one, the periodic hello takes over.
+RETRY_PAUSES_S = (2.0, 4.0, 8.0, 16.0)
 _asked: set[str] = set()
 
 
@@ -95,8 +98,24 @@ class Greeting:
 
 
 def greet(peer: Peer, to: Destination | None = None) -> Greeting:
-    """Say hello to a known site. Raise RefusedThere or Unreachable, which the site's row records, too."""
-    to = to or of_peer(peer)
+    """Say hello to a known site. Raise RefusedThere or Unreachable, which the site's row records, too.
+
+    A hello that does not arrive is repeated soon: until one does, the site counts as unreachable and as an old release.
+    """
+    key = f"hello-failures:{peer.did}"
+    try:
+        greeting = _exchange_hellos(peer, to or of_peer(peer))
+    except Unreachable as fault:
+        failures = cache.get(key, 0)
+        cache.set(key, failures + 1, 10 * NUMBERS.peer_hello_s)
+        if failures < len(RETRY_PAUSES_S) and not fault.lasting:
+            wake(GREET_BACK, peer.pk, queue=NETWORK, after_s=RETRY_PAUSES_S[failures])
+        raise
+    cache.delete(key)
+    return greeting
+
+
+def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
     added, ahead_ns = 0, 0
     said: dict[str, object] = {}
     Peer.objects.filter(pk=peer.pk).update(greeted_at=timezone.now())

@@ -299,3 +299,16 @@ def test_what_the_other_site_has_given_anew_takes_the_place_of_the_old_and_nothi
         assert list(held) == [old.key if given is others else fresh.key]
     there.answer = lambda envelope: said(there) | {"Given": [7]}
     assert hello.greet(peer).did == there.did
+
+
+def test_hello_that_times_out_is_retried_a_few_times_in_each_outage(here, there, monkeypatch):
+    peer, retries = known(there), []
+    monkeypatch.setattr(hello, "wake", lambda *task, queue, after_s: retries.append((*task, after_s)))
+
+    for _outage in range(2):
+        for _ in range(6):
+            there.failures = [Unreachable("answer", "no answer within 3 s")]
+            with pytest.raises(Unreachable):
+                hello.greet(peer)
+        hello.greet(peer)
+    assert retries == [(hello.GREET_BACK, peer.pk, pause_s) for pause_s in (2, 4, 8, 16)] * 2
