@@ -14,6 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from docker import APIClient
 from docker.models.containers import Container
 
 from capabilities.rules.numbers import NUMBERS
@@ -127,3 +128,18 @@ def test_a_pause_ends_when_its_process_is_killed(
     wait_for(lambda: state(container) == "running", what="the end of the pause", timeout_s=60)
     pauses_end(Engine(), tmp_path)
     assert not paused_since(tmp_path, "x-1", time.time() + 1)
+
+
+def test_pause_is_refused_while_a_command_is_still_starting(
+    container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)
+    container.client.api.exec_create(container.id, ["true"])
+    # Docker reports this state for some milliseconds of each start. Here it lasts.
+    inspect = APIClient.exec_inspect
+    monkeypatch.setattr(APIClient, "exec_inspect", lambda api, key: inspect(api, key) | {"Running": True})
+    with pytest.raises(ExecutorError, match="still starting"):
+        Pause(Engine(), str(container.id), tmp_path, "x-1")
+    assert state(container) == "running"
+    assert not paused_since(tmp_path, "x-1", time.time() + 1)
+    container.restart(timeout=0)

@@ -10,17 +10,24 @@ import hashlib
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
 from docker.errors import NotFound
 
 from node.workers.locks import locked
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 
 LOOK_S: Final = 0.02
-# The engine also lists commands that nobody will start, because their process was killed.
 START_MAX_S: Final = 10.0
+
+
+class _Stage(Enum):
+    CREATED = auto()  # it stays so for ever if the process that should start it was killed
+    STARTING = auto()
+    STARTED = auto()
 
 
 class ExecLock:
@@ -39,12 +46,18 @@ class ExecLock:
 
     @contextmanager
     def pausing(self, engine: Engine, container: str) -> Iterator[None]:
-        """Let no command start, and wait for those that are starting. The engine answers before it starts one."""
+        """Let no command start, and wait for those that are starting. The engine answers before it starts one.
+
+        Raise ExecutorError if one takes too long: a failed backup is better than a frozen service.
+        """
         with locked(self._path):
             until = time.monotonic() + START_MAX_S
             for key in engine.client().inspect_container(container).get("ExecIDs") or ():
-                while _is_starting(engine, key) and time.monotonic() < until:
+                while (stage := _read_stage(engine, key)) is not _Stage.STARTED and time.monotonic() < until:
                     time.sleep(LOOK_S)
+                if stage is _Stage.STARTING:
+                    detail = f"it was not paused, because a command in it is still starting after {START_MAX_S:g} s"
+                    raise ExecutorError(Cause.START_FAILED, detail)
             yield
 
     def remove(self) -> None:
@@ -52,9 +65,11 @@ class ExecLock:
         self._path.unlink(missing_ok=True)
 
 
-def _is_starting(engine: Engine, key: str) -> bool:
+def _read_stage(engine: Engine, key: str) -> _Stage:
     try:
         state = engine.client().exec_inspect(key)
     except NotFound:
-        return False
-    return not state.get("Pid") and state.get("ExitCode") is None
+        return _Stage.STARTED
+    if state.get("Pid") or state.get("ExitCode") is not None:
+        return _Stage.STARTED
+    return _Stage.STARTING if state.get("Running") else _Stage.CREATED
