@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import shutil
 from collections.abc import Callable, Iterator
@@ -20,6 +19,7 @@ from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import refuse_other_home
 from dmsweb.setup.hosts import has_several
 from node.hosts.rules.lease import own_term
+from node.workers.locks import locked
 
 COPY = "before-change"
 # The new copy has this name until it is whole. Backups leave such folders out.
@@ -32,8 +32,7 @@ UNFINISHED = ".unfinished"
 def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
     """Be the only one who prepares the site; a second one waits. Raise Refusal before anything has changed."""
     home = settings.DMS_HOME
-    with home.path("run", "prepare.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(home.path("run", "prepare.lock")):
         current = schema.is_current()
         if not current:
             schema.refuse_newer()

@@ -6,7 +6,6 @@ broker, which may be the slow ones.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import time
 from contextlib import suppress
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
+from node.workers.locks import is_locked
 
 NODE_LOCK: Final = "node.lock"
 DUE: Final = "due."
@@ -23,12 +23,7 @@ AWAKE: Final = "awake"
 
 def worker_runs(run: Path) -> bool:
     """Say whether a worker holds the home's node, however slow it is. The kernel frees the lock of a dead one."""
-    with suppress(FileNotFoundError), (run / NODE_LOCK).open() as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-    return False
+    return is_locked(run / NODE_LOCK)
 
 
 def next_due(run: Path, queue: str, at: float) -> None:

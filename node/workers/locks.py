@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO
@@ -47,6 +47,27 @@ def locked_if_free(path: Path) -> Iterator[bool]:
             yield True
         finally:
             path.unlink(missing_ok=True)
+
+
+@contextmanager
+def locked_when_free(path: Path, wait: Callable[[], object]) -> Iterator[None]:
+    """Hold the lock of a file, and delete the file afterwards. `wait` pauses between tries, or raises to give up."""
+    while True:
+        with locked_if_free(path) as is_held:
+            if is_held:
+                yield
+                return
+        wait()
+
+
+def is_locked(path: Path) -> bool:
+    """Say whether somebody holds the exclusive lock of a file. Two who ask at once do not see each other."""
+    with suppress(FileNotFoundError), path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
 
 
 def lock_take(path: Path) -> IO[bytes] | None:

@@ -27,6 +27,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.storage.secret.rules.masking import NOTHING, Covers, Replacer
+from node.workers.locks import is_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
@@ -69,16 +70,9 @@ class Recording:
         if self.whole:
             return False
         try:
-            handle = os.open(self.folder / LOCK, os.O_RDONLY | os.O_CLOEXEC)
+            return is_locked(self.folder / LOCK)
         except OSError:
             return False
-        try:
-            fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-        finally:
-            os.close(handle)
-        return False
 
     def remove(self) -> None:
         shutil.rmtree(self.folder, ignore_errors=True)

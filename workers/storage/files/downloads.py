@@ -6,12 +6,10 @@ where it ended, also after a restart of the worker.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import httpcore
@@ -19,6 +17,7 @@ import httpcore
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.quantities import show_bytes
+from node.workers.locks import locked_when_free
 from node.workers.stopping import leave_if_stopping, pause
 from workers.storage.files.store import Store
 from workers.storage.files.web import header, opened
@@ -47,9 +46,14 @@ def downloaded(
         demand(size)
         _demand_room(size, have, too_large)
 
+    def wait_for_other_download() -> None:
+        _demand_wanted(stopped)
+        say("waiting for the same download of another workload")
+        pause(PAUSE_S)
+
     place = store.web / checksum.replace(":", "-")
     place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with _alone(place, say, stopped):
+    with locked_when_free(place.with_name(f"{place.name}.lock"), wait_for_other_download):
         if not place.exists():
             part = place.with_name(f"{place.name}.part")
             _whole(url, part, say, stopped, room)
@@ -59,24 +63,6 @@ def downloaded(
             part.rename(place)
         os.utime(place)  # the last use
     return place
-
-
-@contextmanager
-def _alone(place: Path, say: Callable[[str], None], stopped: Callable[[], bool]) -> Iterator[None]:
-    """Wait until no other start downloads the same file."""
-    lock = os.open(place.with_name(f"{place.name}.lock"), os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        while True:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                _demand_wanted(stopped)
-                say("waiting for the same download of another workload")
-                pause(PAUSE_S)
-        yield
-    finally:
-        os.close(lock)
 
 
 def _whole(

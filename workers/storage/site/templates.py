@@ -6,7 +6,6 @@ has changed. An empty archive says that somebody has removed the entry, which a 
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import json
 import os
@@ -25,6 +24,7 @@ from django.conf import settings
 from deployments.spec.template.library import OWN
 from node.storage.rules import TEMPLATES
 from node.storage.selectors import current_storage, storage_in_use, stored_files
+from node.workers.locks import locked
 from workers.storage.site import objects
 from workers.storage.site.access import call, demand_mark
 from workers.storage.site.objects import Item
@@ -98,8 +98,7 @@ def _agree(name: str, digest: str) -> None:
 @contextmanager
 def _locked() -> Iterator[None]:
     settings.DMS_HOME.path("run").mkdir(mode=0o700, exist_ok=True)
-    with settings.DMS_HOME.path("run", "templates.lock").open("a") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+    with locked(settings.DMS_HOME.path("run", "templates.lock")):
         yield
 
 

@@ -9,7 +9,6 @@ links.
 
 from __future__ import annotations
 
-import fcntl
 import math
 import os
 import posixpath
@@ -27,6 +26,7 @@ from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.storage.rules import UPLOADS
 from node.volume.people import folder_name
+from node.workers.locks import locked_when_free
 from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
@@ -227,36 +227,21 @@ def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None
 
     Services that share a volume take turns, so that none overwrites what another one has written since its start.
     """
+
+    def wait() -> None:
+        alive()
+        pause(TURN_PAUSE_S)
+
     with ExitStack() as turns:
         folders = sorted({mount.source for mount in volumes if mount.new})
         for folder in folders:
-            turns.enter_context(_turn(folder.with_name(f".filling-{folder.name}"), alive))
+            turns.enter_context(locked_when_free(folder.with_name(f".filling-{folder.name}"), wait))
         new = set(filter(_is_new, folders))
         for folder in new:
             _unfilled(folder).touch()
         yield new
         for folder in new:
             _unfilled(folder).unlink(missing_ok=True)
-
-
-@contextmanager
-def _turn(lock: Path, alive: Callable[[], object]) -> Iterator[None]:
-    """Hold a lock whose file goes with it. `alive` is called while another start holds it."""
-    while True:
-        with lock.open("a") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                is_ours = os.path.samestat(os.fstat(file.fileno()), lock.stat())
-            except (BlockingIOError, FileNotFoundError):
-                is_ours = False
-            if is_ours:
-                try:
-                    yield
-                finally:
-                    lock.unlink()
-                return
-        alive()
-        pause(TURN_PAUSE_S)
 
 
 def _unfilled(volume: Path) -> Path:

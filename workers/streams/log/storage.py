@@ -7,7 +7,6 @@ original has its logs there. Earlier releases stored the files themselves there,
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import os
 import shutil
@@ -22,6 +21,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
 from deployments.storage.secret.services import covers_of
+from node.workers.locks import locked
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.shim import Log, times_of
@@ -110,12 +110,8 @@ def keep_logs(allocation: Allocation) -> None:
 def _locked(folder: Path) -> Iterator[Path]:
     """Lock the folder, so that a copy made before the attempt's end cannot replace the final copy."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    handle = os.open(folder / ".lock", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX)
+    with locked(folder / ".lock"):
         yield folder
-    finally:
-        os.close(handle)
 
 
 def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[Piece]]) -> None:

@@ -6,11 +6,12 @@ import os
 import subprocess
 import sys
 import threading
+from contextlib import ExitStack
 
 import pytest
 from celery import Celery
 
-from node.workers.locks import locked_if_free
+from node.workers.locks import is_locked, locked_if_free, locked_when_free
 from workers.runtime.alone import alone, leftovers_remove
 
 HOLD = """
@@ -86,3 +87,13 @@ def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> Non
         leftovers_remove()
         left = {path.name for path in folder.iterdir()}
     assert left & {"runs", "killed", "killed.wanted", "new.wanted"} == {"runs", "new.wanted"}
+
+
+def test_waiter_gets_the_lock_after_its_holder_and_leaves_no_file(tmp_path) -> None:
+    path = tmp_path / "lock"
+    with ExitStack() as holder:
+        assert holder.enter_context(locked_if_free(path))
+        with locked_when_free(path, wait=holder.close):
+            holder.close()  # it would delete the file now, had nobody waited for it
+            assert is_locked(path)
+    assert not is_locked(path) and not path.exists()
