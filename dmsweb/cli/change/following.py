@@ -34,6 +34,10 @@ timeout_option = click.option(
 )
 
 
+class UpdateFailed(click.exceptions.Exit):
+    """Ends a command whose version has not come up. The reason is printed already."""
+
+
 @dataclass(frozen=True, slots=True)
 class How:
     """The options of every verb that makes a version."""
@@ -149,7 +153,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
         session.exit(EXIT_TIMED_OUT)
     if state not in (UpdateState.DONE, UpdateState.PAUSED):
         tell_failed(session, update["failed"])
-        session.exit(EXIT_FAILED)
+        raise UpdateFailed(EXIT_FAILED)
 
 
 def _wait(session: Session, key: str, update: answers.Update, timeout: float, told: int) -> answers.Update:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
 from capabilities.rules.refusal import Refusal
+from deployments.spec.ensemble.model import CONTINUE, STOP_FIRST
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.ensemble.problems import suggest
-from deployments.spec.ensemble.text.editing import with_values
+from deployments.spec.ensemble.text.editing import Path, data_of, top_of, with_values
 from deployments.spec.ensemble.text.partial import only_changed, with_needed
 from deployments.spec.translate.naming import allocation_name
 from dmsweb.cli.common.session import Session
@@ -51,6 +52,19 @@ class Selection:
             text = only_changed(text, deployed.source, services)
         uploads.upload(session)
         return replace(whole, text=text, services=services)
+
+    def allow_exits(self, services: Collection[str]) -> str:
+        """Return the text in which the exit of these services is a result, and does not roll the update back."""
+        if not services:
+            return self.text
+        root, ensemble = top_of(data_of(self.text))
+        policies: dict[Path, object] = {}
+        for name, allocation in ensemble["allocations"].items():
+            if name in services:
+                # An instance that exits never replaces one that still runs, so that has to stop first.
+                policy = {"order": STOP_FIRST, "failure_action": CONTINUE}
+                policies[*root, "allocations", name, "update"] = (allocation.get("update") or {}) | policy
+        return with_values(self.text, policies)
 
     def named(self, services: Iterable[str]) -> set[str]:
         """Return the names that services of the compose file have in the ensemble. Raise Refusal for another."""

@@ -13,7 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.accounts.price import agreed
-from dmsweb.cli.change.following import How
+from dmsweb.cli.change.following import How, UpdateFailed
 from dmsweb.cli.change.scale import counts_of
 from dmsweb.cli.common.command_line import invoke
 from dmsweb.cli.common.output import EXIT_FAILED
@@ -94,13 +94,15 @@ def up(
         )
         return
     judges = chosen.named([judge]) if judge else chosen.services if aborts else set()
-    payload: dict[str, object] = {"Ensemble": chosen.text, "Pull": pull == "always"}
+    payload: dict[str, object] = {"Ensemble": chosen.allow_exits(judges), "Pull": pull == "always"}
     if force_recreate:
         payload["Recreate"] = sorted(chosen.named(services) or chosen.services)
     before = deployed.ended(chosen.services)
     how = How(note="", canary=0, deadline=None, dry_run=dry_run, wait=True, timeout=WAIT_S, yes=yes)
     try:
         apply_text(session, name, payload, chosen.warnings, how)
+    except UpdateFailed:
+        raise  # any exit code would be that of the previous version
     except click.exceptions.Exit:
         # The end of a judging service is no failure of this verb, and a quick one ends before all is up.
         if dry_run or not judges or _exit_code(session, name, judges) is None:

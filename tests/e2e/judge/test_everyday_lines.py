@@ -88,6 +88,30 @@ def exit_code(side):
     yield done.returncode, side.running()
 
 
+def exit_code_after_a_change(side):
+    def write_tests(command, image="dms.local/base:1"):
+        small = "init: true, cpus: 0.05, mem_limit: 32m, network_mode: none, pull_policy: never"
+        (side.folder / "compose.yaml").write_text(
+            f"services:\n  db: {{image: 'dms.local/base:1', {small}, command: sleep 900}}\n"
+            f"  tests: {{image: '{image}', {small}, command: sh -c '{command}'}}\n"
+        )
+
+    def run_tests():
+        return side.run("up", "--exit-code-from", "tests", check=False).returncode
+
+    write_tests("exit 6")
+    side.run("up", "-d", "db")
+    yield run_tests(), side.running()
+    write_tests("sleep 900")
+    side.run("up", "-d")
+    write_tests("exit 0")
+    yield run_tests(), side.running()
+    # Tests that cannot start do not pass because their previous version did.
+    side.run("up", "-d", "db")
+    write_tests("exit 0", image="dms.local/missing:1")
+    yield run_tests()
+
+
 def files_elsewhere(side):
     (side.folder / "env").mkdir()
     (side.folder / "env" / ".env").write_text("V=elsewhere")
@@ -116,7 +140,15 @@ def image_built_again(side):
 
 @pytest.mark.timeout(3 * PATIENCE_S)
 @pytest.mark.parametrize(
-    "day", [chosen_services, commands_inside, exit_code, files_elsewhere, image_built_again]
+    "day",
+    [
+        chosen_services,
+        commands_inside,
+        exit_code,
+        exit_code_after_a_change,
+        files_elsewhere,
+        image_built_again,
+    ],
 )
 def test_a_line_does_what_it_does_with_compose(day, site, docker_client, tmp_path, monkeypatch):
     base.ensure(docker_client.api, timeout_s=PATIENCE_S)
