@@ -53,6 +53,7 @@ from deployments.storage.files.services import demand_bundles
 from deployments.storage.recovery.told import recovery_warnings
 from deployments.storage.secret.generating import secrets_generate
 from deployments.storage.secret.services import demand_secrets
+from deployments.storage.volume.network_shares import read_versions, refuse_new_shares
 from deployments.storage.volume.places import request_for
 from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import volumes_told
@@ -128,6 +129,9 @@ def deployment_submit(
         refuse_full(node, owner)
     called = name_of(config, name) if series else name_checked(name_of(config, name))
     waits = waits_for(owner, called, config, after)
+    if not series:  # a schedule or an array was checked when it was stored
+        replaced = Deployment.objects.filter(owner=owner, name=called) if replace_same else ()
+        refuse_new_shares(config, read_versions(replaced))
     if not replace_same:
         refuse_second_writer(owner, called, config)
         refuse_second_claim(owner, called, config)

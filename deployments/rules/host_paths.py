@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Final, Literal
 
+from capabilities.rules.product import DMS
+
 # As the source of a mount, this path means the socket of whichever engine the node uses.
 ENGINE_SOCKET: Final = "/var/run/docker.sock"
 _SOCKET_NAMES: Final = ("docker.sock", "podman.sock", "containerd.sock", "crio.sock", "docker_engine")
@@ -20,6 +22,10 @@ _SOCKETS: Final = (
 )
 _SCHEME: Final = re.compile(r"^[a-z][a-z0-9+.-]*://", re.IGNORECASE)
 _DRIVE: Final = re.compile(r"^[a-z]:[\\/]", re.IGNORECASE)
+MOUNT_SHARE_ON_HOST = (
+    f"mount the share on the machine, allow its folder with `{DMS} allow host_paths /mnt/share`, and write "
+    "/mnt/share in place of the volume's name; or remove driver_opts for a local volume"
+)
 
 
 def host_path(text: str, folder: str = "") -> Literal["", "inside", "outside"]:

@@ -37,6 +37,7 @@ from deployments.services.stop import stop_ask
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.dataset.selectors import with_datasets
+from deployments.storage.volume.network_shares import refuse_new_shares
 from deployments.submit import deadline_seconds, refuse_unready
 from node.models import Node
 from node.pages.live import changed
@@ -74,6 +75,7 @@ def array_submit(
     ensemble = with_datasets(owner, ensemble, name_owners)
     demand_tasks(ensemble)
     refuse_unready(owner, node, completed(owner, ensemble, name_owners)[0], name_owners)
+    refuse_new_shares(ensemble)
     deadline_seconds(options.deadline_s)
     demand_within(owner, demand_of(ensemble), ensemble.max_runtime_s)
     name = name_checked(name_of(ensemble, options.name))

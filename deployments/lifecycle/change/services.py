@@ -37,6 +37,7 @@ from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.copies import names_adopted
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.secret.generating import secrets_generate
+from deployments.storage.volume.network_shares import read_versions, refuse_new_shares
 from deployments.storage.volume.places import names_mounted
 from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import Told, volumes_told
@@ -96,6 +97,7 @@ def change_of(
     refuse_unready(owner, deployment.orchestrator, config, name_owners)
     refuse_second_writer(owner, deployment.name, config, but=[deployment.pk, *deployment.predecessors])
     refuse_leaving_volumes(deployment, config)
+    refuse_new_shares(config, read_versions([deployment]))
     known = {name for node in wanted.nodes for name in names_mounted(wanted, node)}
     volumes = [
         Told(one.name, one.exists) if guest else one  # the rest speaks of the owner's other volumes

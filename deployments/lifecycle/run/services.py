@@ -18,6 +18,7 @@ from deployments.rules.states import Desired
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.spec.ensemble.parts import with_environment
+from deployments.storage.volume.network_shares import read_versions, refuse_new_shares
 from deployments.storage.volume.services import volumes_adopted
 
 Status = Allocation.Status
@@ -35,6 +36,8 @@ def one_off_given(
     """Return what to submit for a one-off. With `dependencies`, raise Refusal unless those of the service are ready."""
     ensemble = volumes_adopted(owner, ensemble)
     spec = service_in(ensemble, service)
+    only_service = replace(ensemble, allocations={spec.name: spec})
+    refuse_new_shares(only_service, read_versions([deployment] if deployment else []))
     rows = list(deployment.allocations.select_related("node").order_by("level", "pk")) if deployment else []
     if dependencies:
         _demand_ready(service, needed_by(ensemble, spec), rows)

@@ -26,6 +26,7 @@ from deployments.selectors import deployment_get
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from deployments.spec.ensemble.model import Ensemble, Timing
 from deployments.storage.dataset.selectors import with_datasets
+from deployments.storage.volume.network_shares import refuse_new_shares
 from deployments.submit import deadline_seconds, queue_seconds, refuse_unready
 from node.capability.rules.money import ABOVE_LIMIT
 from node.models import Node
@@ -76,6 +77,7 @@ def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: 
     work = replace(work, given=replace(work.given, name_owners=name_owners))
     runs = with_datasets(owner, runs, name_owners)
     refuse_unready(owner, node, completed(owner, runs, name_owners)[0], name_owners)
+    refuse_new_shares(runs, [ensemble_of(old.ensemble)] if old and old.ensemble else [])
     if not asked.dry_run:
         run = gate.Work(
             owner=owner, node=node, ensemble=runs, name=name, machines=work.machines, team=schedule.team

@@ -63,6 +63,7 @@ __all__ = [
     "END",
     "EXECUTORS",
     "EXTERNAL_VOLUMES",
+    "NETWORK_VOLUMES",
     "EdgeSpec",
     "Ensemble",
     "HEALTHY",
@@ -101,6 +102,8 @@ Named = TypeVar("Named", AllocationSpec, NodeSpec)
 EGRESS, NO_EGRESS, PUBLIC_EGRESS = "egress", "none", "internet"
 # The key in `metadata` with the names of the volumes that are not deleted with the deployment.
 EXTERNAL_VOLUMES = "external_volumes"
+# The key with the names of the local volumes for which a compose file has asked for a network share.
+NETWORK_VOLUMES = "network_volumes"
 
 
 def _named(kind: type[Named], about: str, pattern: str) -> Form[Mapping[str, Named]]:

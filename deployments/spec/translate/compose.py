@@ -11,7 +11,7 @@ from typing import Protocol
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.model import EXTERNAL_VOLUMES
+from deployments.spec.ensemble.model import EXTERNAL_VOLUMES, NETWORK_VOLUMES
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.ensemble.problems import MAX_PROBLEMS, Mark, Problem, Report, TooMuch, join
 from deployments.spec.ensemble.text.load import load_all
@@ -192,6 +192,8 @@ def _translated(
     made.places |= {key: (f"{OWN}.{key}", top.mark(OWN)) for key in whole.timing}
     if sources.external:
         made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
+    if sources.network_shares:
+        made.tree.setdefault("metadata", {})[NETWORK_VOLUMES] = " ".join(sources.network_shares)
     if dialect:
         made.tree.setdefault("metadata", {}).update(dialect.metadata)
     return _proved(made, notes)

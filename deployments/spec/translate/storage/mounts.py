@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
+from deployments.rules.host_paths import ENGINE_SOCKET, MOUNT_SHARE_ON_HOST, means_engine
 from deployments.spec.ensemble.names import VOLUME
 from deployments.spec.ensemble.problems import Mark, join
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
@@ -29,6 +29,7 @@ from deployments.spec.translate.storage.written import Written
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_.-]+")
+_NETWORK_TYPES = frozenset({"nfs", "nfs3", "nfs4", "cifs", "smb", "smb3", "smbfs"})
 
 
 @dataclass(slots=True)
@@ -47,6 +48,7 @@ class Sources:
     marks: dict[str, Mark] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
     external: list[str] = field(default_factory=list)
+    network_shares: list[str] = field(default_factory=list)
     shared: set[str] = field(default_factory=set)
     written: Written = field(default_factory=Written)
     machines: dict[str, str] = field(default_factory=dict)  # by the path of each service
@@ -123,6 +125,15 @@ class Sources:
                     "driver_opts",
                     f"the folder {device[:80]} is the host's: the node's owner must allow it",
                     "or leave driver_opts out for a volume in the owner's folder",
+                )
+            elif (kind := options.text("type").lower()) in _NETWORK_TYPES:
+                # Only the site knows whether the deployment exists already, so the refusal is left to it.
+                self.network_shares.append(self.declared[name])
+                one.lost(
+                    "driver_opts",
+                    f"the {kind} share is not mounted: a new deployment is refused, "
+                    "and an existing one keeps its local volume",
+                    MOUNT_SHARE_ON_HOST,
                 )
             else:
                 one.lost("driver_opts", "a local volume without options stands for it")
