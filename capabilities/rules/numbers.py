@@ -545,6 +545,10 @@ class Numbers(BidNumbers):
     sleep_cpu_percent: float = 10.0  # of one core; a container that uses more computes
     sleep_traffic_bytes: int = 20_000  # in a second; a container that moves more is in use
     wake_again_s: float = 15.0  # after a wake that has failed
+    shrink_requests_s: float = 3_600.0  # a surplus replica may take so long for its requests through the site
+    # Then it gets the first time for its other connections. One counts as idle after the second time without traffic.
+    shrink_drain_s: float = 300.0
+    shrink_drain_quiet_s: float = 30.0
     grow_again_s: float = 60.0  # after copies that were refused, or found no place
     visit_handshake_s: float = 120.0  # a notebook accepts a WebSocket only when its kernel runs
     visit_connections_kept: int = 16  # idle ones to each port

@@ -16,7 +16,16 @@ from typing import Final
 from django.db import DatabaseError
 from django.utils import timezone
 
-from deployments.access.open.traffic import INTERVAL_S, Caller, Sums, load_add, traffic_add, uses_note
+from deployments.access.open.traffic import (
+    INTERVAL_S,
+    Caller,
+    Sums,
+    load_add,
+    mark_instances_busy,
+    traffic_add,
+    uses_note,
+)
+from workers.streams.connection.copies import list_busy_instances
 from workers.streams.connection.threads import in_thread
 
 logger = logging.getLogger(__name__)
@@ -101,12 +110,15 @@ class Meter:
             if not flights.number:
                 del self._flights[key]
         sums = {caller: self._sums.pop(caller) for caller in list(self._sums)} if with_sums else {}
-        return partial(_write, used, loads, sums)
+        return partial(_write, used, list_busy_instances(), loads, sums)
 
 
-def _write(used: set[str], loads: Mapping[tuple[str, str], float], sums: Mapping[Caller, Sums]) -> None:
+def _write(
+    used: set[str], busy: set[str], loads: Mapping[tuple[str, str], float], sums: Mapping[Caller, Sums]
+) -> None:
     now = timezone.now()
     uses_note(used, now)
+    mark_instances_busy(busy)
     for (deployment_id, service), in_flight in loads.items():
         load_add(deployment_id, service, in_flight, now)
     traffic_add(sums, now)

@@ -92,6 +92,8 @@ def hand_over(job: Job) -> bool:
         return False
     # A model may think for long between two parts of an answer, so a chosen time takes no pause for its end.
     within_s, quiet_s = chosen_s or NUMBERS.allocation_drain_s, chosen_s or NUMBERS.allocation_drain_quiet_s
+    if chosen_s and not allocation.declared.drain_s:
+        quiet_s = NUMBERS.shrink_drain_quiet_s  # by default, a neighbour's idle connection must not hold it
     looked_at = begun
 
     def waiting() -> None:

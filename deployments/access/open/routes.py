@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.open.cordons import read_cordons
 from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, sleep_after_s
 from deployments.models import DOCUMENTS, Allocation, Deployment, Part
 from deployments.rules import states
@@ -39,6 +40,7 @@ class Route:
 
     `changing`: an instance is being replaced, or the deployment is `asleep` or `waking`, so it pays to wait.
     `why` says why there are no copies. A replaced instance may take `drain_s` for its last answers.
+    `expected` replicas take requests now or soon, and autoscaling wants `target_requests` in flight on each.
     """
 
     copies: tuple[Copy, ...] = ()
@@ -48,6 +50,8 @@ class Route:
     waking: bool = False
     queued: bool = False
     drain_s: float = 0.0
+    expected: int = 0
+    target_requests: int = 0
 
     def refusal(self) -> Refusal:
         """Return the refusal for a route without copies."""
@@ -78,6 +82,7 @@ def route_of(deployment_id: str, name: str) -> Route:
             "status",
             "health",
             "up_at",
+            "early_ends",
         )
     )
     updating = deployment.update_id is not None or deployment.status == states.UPDATING
@@ -94,14 +99,41 @@ def route_of(deployment_id: str, name: str) -> Route:
         # A server that loads its model would answer with an error.
         and not (changing and row.health == HealthState.STARTING)
     ]
-    copies = [copy for copy in running if copy.ready] or running
+    cordons = read_cordons(deployment, name)
+    ready = [copy for copy in running if copy.ready]
+    copies = [copy for copy in ready if copy.name not in cordons] or ready or running
     first = next((row for row in rows if row.current), None)
     if first is None:
         return Route((), changing, f"{deployment.name} has no copy of {name}")
     doing = "stopping" if first.status == Allocation.Status.RUNNING else first.status
     why = "" if copies else f"allocation {first} is {doing}"
     spec = ensemble_in(first.version_id).allocations.get(first.name)
-    return Route(tuple(copies), changing, why, waking=waking, drain_s=spec.drain_s if spec else 0.0)
+    expected = sum(_is_expected(row) and not row.lost and row.name not in cordons for row in rows)
+    autoscale = ensemble_in(deployment.version_id).autoscaled.get(name)
+    if autoscale and autoscale.requests and _awaits_autoscaler(deployment):
+        expected = autoscale.max
+    return Route(
+        tuple(copies),
+        changing,
+        why,
+        waking=waking,
+        drain_s=spec.drain_s if spec else 0.0,
+        expected=expected,
+        target_requests=autoscale.requests if autoscale else 0,
+    )
+
+
+def _is_expected(row: Allocation) -> bool:
+    """Say whether an instance works, or is on its way up and has not failed so far."""
+    if not row.current or row.desired in _LEAVING or row.status in states.ALLOCATION_TERMINAL:
+        return False
+    return _works(row) or not (row.early_ends or row.health == HealthState.UNHEALTHY)
+
+
+def _awaits_autoscaler(deployment: Deployment) -> bool:
+    """Say whether a deployment has started so recently that the replicas for its load may not be placed yet."""
+    lately = timezone.now() - timedelta(seconds=4 * NUMBERS.demand_look_s)
+    return deployment.running_at is None or deployment.running_at > lately
 
 
 def _wakes(deployment: Deployment) -> bool:

@@ -90,6 +90,17 @@ def requests_in_flight(deployment_id: str, service: str, now: datetime) -> float
     return round(float(sum(cache.get_many(keys).values())) / 1_000 / INTERVALS, 1)
 
 
+def mark_instances_busy(instance_ids: Collection[str]) -> None:
+    """Note that these instances have open requests. The mark expires, so a killed web process leaves none behind."""
+    if instance_ids:
+        cache.set_many({f"busy:{key}": True for key in instance_ids}, 5 * INTERVAL_S)
+
+
+def find_busy_instances(instance_ids: Collection[str]) -> set[str]:
+    """Return those of the instances that have had an open request in the last seconds."""
+    return {key.removeprefix("busy:") for key in cache.get_many([f"busy:{key}" for key in instance_ids])}
+
+
 def traffic_add(counted: Mapping[Caller, Sums], now: datetime) -> None:
     """Add requests to the rows of this hour."""
     for caller, sums in counted.items():

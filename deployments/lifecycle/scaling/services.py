@@ -11,6 +11,7 @@ from django.db import transaction
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
+from deployments.access.open.cordons import read_cordons, write_cordons
 from deployments.access.open.routes import named
 from deployments.access.open.traffic import requests_in_flight
 from deployments.access.sharing.teams import require_start_permission
@@ -18,6 +19,7 @@ from deployments.engine.advance import advance_without_bids, locked
 from deployments.engine.update.course import want_copies
 from deployments.lifecycle.allocation.rules.usage import of_granted
 from deployments.lifecycle.scaling.rules import Scale, scaled
+from deployments.lifecycle.scaling.shrinking import cordon_surplus
 from deployments.lifecycle.sleep.rules import Activity
 from deployments.lifecycle.version.selectors import copies_placed, ensemble_in
 from deployments.models import Allocation, Deployment
@@ -45,6 +47,12 @@ def copies_follow(deployment: Deployment, activities: Mapping[str, Activity], no
             else requests_in_flight(deployment.pk, service, now)
         )
         after = scaled(spec, before, load, now.timestamp(), stuck_at=placed.get(service))
+        if after.copies < copies:
+            staying = cordon_surplus(deployment, service, after.copies, now)
+            if staying > after.copies:  # the next look decides again
+                after = after._replace(copies=staying, low_since=before.low_since, needed=after.copies)
+        elif read_cordons(deployment, service):
+            write_cordons(deployment, service, {})
         while after.copies != copies:
             why = (
                 deployment.reason

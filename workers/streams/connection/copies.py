@@ -1,13 +1,15 @@
 """Connects a visitor to a copy of a service that is ready, also while its instances are being replaced.
 
 A connection that could not be made has carried nothing, so another copy may get it. If none answers during an update,
-the visitor waits for the new instance. They also wake a deployment that sleeps, and wait for it.
+the visitor waits for the new instance. They also wake a deployment that sleeps, and wait for it. The first
+replica that is ready then gets only its share of those who have waited.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import math
 import secrets
 import time
 from collections import Counter
@@ -32,6 +34,8 @@ AGAIN_S: Final = 0.1
 QUEUED_AGAIN_S: Final = 1.0
 # A copy that did not answer is asked last for so long, until the site knows what has become of it.
 AVOIDED_S: Final = 5.0
+# Held requests try a replica whose port was still closed again after this time.
+CLOSED_AGAIN_S: Final = 0.5
 PORTS_MAX: Final = 10_000
 
 
@@ -48,6 +52,9 @@ class ServicePort:
     waiting: int = 0
     # The visitors who wait for a new instance try it one at a time.
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    # After a wake, they queue here for a replica that has less than its share.
+    backlog: asyncio.Lock = field(default_factory=asyncio.Lock)
+    request_ended: asyncio.Event = field(default_factory=asyncio.Event)
     latest: Route = Route()
     _read_at: float = float("-inf")
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -64,6 +71,17 @@ class ServicePort:
                     self.failed_at = {key: at for key, at in self.failed_at.items() if began - at < AVOIDED_S}
         return self.latest
 
+    def find_replicas_below_share(self) -> list[Copy]:
+        """Return the replicas that have less than an equal share of the open and the waiting requests."""
+        route, retry_before = self.latest, time.monotonic() - CLOSED_AGAIN_S
+        requests = self.waiting + sum(self.in_flight[replica.key] for replica in route.copies)
+        share = max(route.target_requests, math.ceil(requests / route.expected))
+        return [
+            replica
+            for replica in route.copies
+            if self.in_flight[replica.key] < share and self.failed_at.get(replica.key, 0.0) < retry_before
+        ]
+
 
 _ports: dict[tuple[str, str, int], ServicePort] = {}
 
@@ -76,6 +94,11 @@ def service_port(deployment: str, name: str, number: int) -> ServicePort:
             del _ports[next(iter(_ports))]
         _ports[key] = ServicePort(*key)
     return _ports[key]
+
+
+def list_busy_instances() -> set[str]:
+    """Return the instances to which this process has open requests."""
+    return {key for port in _ports.values() for key in port.in_flight}
 
 
 class Way:
@@ -112,6 +135,10 @@ class Way:
 
         `left` returns when the visitor has gone, who then is held no longer.
         """
+        # Newcomers queue behind the held requests, which would otherwise never find a replica below its share.
+        queues = self.port.backlog.locked() and self.port.waiting < NUMBERS.visit_held_max
+        if queues and self.copy is None and (made := await self._spread(connect, left)) is not None:
+            return made
         age_s = NUMBERS.visit_route_s
         while (made := await self._any(connect, age_s)) is None:
             failed_at = time.monotonic()
@@ -120,7 +147,10 @@ class Way:
                 continue
             if not self.route.changing:
                 raise self._fault or self.route.refusal()
+            waking = self.route.waking
             if (made := await self._hold(connect, failed_at, left)) is not None:
+                break
+            if waking and (made := await self._spread(connect, left)) is not None:
                 break
         return made
 
@@ -129,6 +159,7 @@ class Way:
         if self._counted:
             self.port.in_flight -= Counter([self._counted])
             self._counted = ""
+            self.port.request_ended.set()
 
     async def _hold(
         self, connect: Callable[[Copy], Awaitable[T]], since: float, left: Left | None
@@ -150,6 +181,45 @@ class Way:
         if route.waking:
             raise Unopened(WAKING, await in_thread(lambda: progress_of(port.deployment)))
         raise Unopened(UPDATING, f"{port.name} is being updated, and does not answer yet")
+
+    async def _spread(self, connect: Callable[[Copy], Awaitable[T]], left: Left | None) -> T | None:
+        """Connect to a replica that has less than its share. Return None if any replica will have to do."""
+        if self._visit or self.preferred:
+            return None  # a session stays with its replica
+        try:
+            async with _patience(None, left):
+                while replica := await self._wait_for_share():
+                    if (made := await self._connect(connect, replica)) is not None:
+                        return made
+        except TimeoutError:
+            raise Unopened(WAKING, f"the client left while {self.port.name} was waking") from None
+        finally:
+            self._tried.clear()
+        return None
+
+    async def _wait_for_share(self) -> Copy | None:
+        """Return a replica below its share; None if the time is over, or if waiting would bring no other replica."""
+        port, left_s = self.port, self._began + self._wake_s - time.monotonic()
+        if left_s <= 0:
+            return None
+        port.waiting += 1
+        try:
+            async with asyncio.timeout(left_s), port.backlog:
+                while True:
+                    self.route = await port.route(age_s=AGAIN_S)
+                    answering = sum(replica.key not in port.failed_at for replica in self.route.copies)
+                    if not answering or self.route.expected <= 1:
+                        return None
+                    if replicas := port.find_replicas_below_share():
+                        return min(replicas, key=self._rank)
+                    port.request_ended.clear()
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(AGAIN_S):
+                            await port.request_ended.wait()
+        except TimeoutError:
+            return None
+        finally:
+            port.waiting -= 1
 
     async def again(self) -> bool:
         """Note that the copy took a request and gave no answer. Say whether one that is safe to repeat should be.
@@ -183,23 +253,26 @@ class Way:
         """Try the copies that have not been tried, in the visitor's order."""
         self.route = await self.port.route(age_s=age_s)
         for copy in sorted(self.route.copies, key=self._rank):
-            if copy.key in self._tried:
-                continue
-            # It counts before it is connected, or requests that come at once would all choose the same copy.
-            self.close()
-            self._counted = copy.key
-            self.port.in_flight[copy.key] += 1
-            try:
-                made = await connect(copy)
-            except Unopened as fault:
-                self.close()
-                self._tried.add(copy.key)
-                self._fault, self.port.failed_at[copy.key] = fault, time.monotonic()
-                continue
-            self.copy, self.port.answered_at = copy, time.monotonic()
-            self.port.failed_at.pop(copy.key, None)
-            return made
+            if copy.key not in self._tried and (made := await self._connect(connect, copy)) is not None:
+                return made
         return None
+
+    async def _connect(self, connect: Callable[[Copy], Awaitable[T]], copy: Copy) -> T | None:
+        """Try one copy, and note the outcome."""
+        # It counts before it is connected, or requests that come at once would all choose the same copy.
+        self.close()
+        self._counted = copy.key
+        self.port.in_flight[copy.key] += 1
+        try:
+            made = await connect(copy)
+        except Unopened as fault:
+            self.close()
+            self._tried.add(copy.key)
+            self._fault, self.port.failed_at[copy.key] = fault, time.monotonic()
+            return None
+        self.copy, self.port.answered_at = copy, time.monotonic()
+        self.port.failed_at.pop(copy.key, None)
+        return made
 
     def _rank(self, copy: Copy) -> tuple[bool, bool, int, bytes]:
         drawn = hashlib.blake2s(f"{self._lot} {copy.name}".encode()).digest()
@@ -215,7 +288,7 @@ async def connect_to(instance: str, port: int, factory: Factory, host: str = "")
 
 
 @asynccontextmanager
-async def _patience(seconds: float, left: Left | None) -> AsyncIterator[None]:
+async def _patience(seconds: float | None, left: Left | None) -> AsyncIterator[None]:
     """Raise TimeoutError after some seconds, or as soon as `left` returns."""
 
     async def watch() -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.utils import timezone
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.health import UNREADY
 from deployments.lifecycle.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_in, readable, wanted_in
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.workload.model import KEEP
@@ -87,9 +88,14 @@ def hands_over(allocation: Allocation) -> bool:
 
 
 def drain_chosen_s(allocation: Allocation) -> float:
-    """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0."""
+    """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0.
+
+    Only a shrink has a default.
+    """
     chosen_s = allocation.declared.drain_s
-    return chosen_s if chosen_s and draining([allocation.pk]) else 0.0
+    if (chosen_s or allocation.deployment.on_demand) and draining([allocation.pk]):
+        return chosen_s or NUMBERS.shrink_drain_s
+    return 0.0
 
 
 def draining(keys: Collection[str]) -> set[str]:
@@ -98,7 +104,7 @@ def draining(keys: Collection[str]) -> set[str]:
     It does not outlast a stop of the deployment, or the notice of the machine's owners. A job stops with its last copy.
     """
     rows = Allocation.objects.filter(pk__in=keys, desired=Desired.RETIRE, status=Status.RUNNING)
-    rows = rows.filter(spec__execution__params__has_key="drain_period")
+    rows = rows.filter(Q(spec__execution__params__has_key="drain_period") | Q(pk__in=_find_scaled_down(rows)))
     wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
     now = timezone.now()
     rows = rows.filter(wanted).exclude(Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now))
@@ -107,6 +113,21 @@ def draining(keys: Collection[str]) -> set[str]:
         for key, preferences, did in rows.values_list("pk", "node__preferences", "deployment__owner__did")
         if not (hours := preferences.get(GUEST_HOURS)) or is_open(hours, now) or not is_guest(hours, did)
     }
+
+
+def _find_scaled_down(retired: QuerySet[Allocation]) -> list[str]:
+    """Return the retired instances that autoscaling has removed, as opposed to those that a new version replaces."""
+    candidates = retired.filter(deployment__on_demand=True, deployment__update=None)
+    keys = []
+    for key, name, own_version, wanted_version in candidates.values_list(
+        "pk", "name", "version", "deployment__version"
+    ):
+        if not (readable(own_version) and readable(wanted_version)):
+            continue
+        wanted = wanted_in(wanted_version).get(name)
+        if wanted and wanted.spec.autoscale and wanted.hash == wanted_in(own_version)[name].hash:
+            keys.append(key)
+    return keys
 
 
 def copies_of(allocation: Allocation) -> Q:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from datetime import timedelta
 
 import httpx
 import pytest
 from django.db.backends.utils import CursorWrapper
 from django.utils import timezone
 
-from deployments.access.open.traffic import last_uses, traffic_of
+from deployments.access.open.traffic import find_busy_instances, last_uses, traffic_of
+from deployments.engine.update.course import want_copies
 from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
 from dmsweb.proxy import front, meter, metering
 from dmsweb.proxy.rules.use import Polls
@@ -72,6 +74,63 @@ async def test_programs_are_held_up_to_a_number_and_then_answered(sleeper, monke
     await do(played, row=sleeper.row)
     assert sorted(answer.status_code for answer in await asyncio.gather(*asking)) == [200, 200, 200, 503]
     assert await sleeper.row.events.filter(text="a visitor woke it").acount() == 1
+
+
+async def hold_six_requests(shop, first_share, **fields):
+    """Wake a service with six slow requests, and return them once its first replica has its share."""
+    await do(shop.run, root={"sleep_after": "30m"}, web=service(**fields))
+    await do(fall_asleep, row=shop.row)
+    port = copies.service_port(shop.row.pk, "web", 80)
+    requests = [asyncio.create_task(visitor().get("/slow")) for _ in range(6)]
+    await until(lambda: port.waiting == 6 and is_woken())
+    await do(played, row=shop.row)
+    await until(lambda: len(shop.heard) >= first_share and len(shop.heard) + port.waiting == 6)
+    assert len(shop.heard) == first_share
+    return requests
+
+
+async def count_responses(shop, requests):
+    await until(lambda: len(shop.heard) == len(requests))
+    shop.slow.set()
+    return Counter(response.text.split()[0] for response in await asyncio.gather(*requests))
+
+
+async def test_held_requests_spread_over_replicas_as_their_ports_open(shop):
+    shop.closed = {"web-2", "web-3"}
+    requests = await hold_six_requests(shop, 2, replicas=3)
+    shop.closed = {"web-3"}
+    await until(lambda: len(shop.heard) == 4)
+    shop.closed = set()
+    assert await count_responses(shop, requests) == {"web-1": 2, "web-2": 2, "web-3": 2}
+
+
+async def test_held_requests_wait_for_the_replicas_that_autoscaling_adds(shop):
+    requests = await hold_six_requests(shop, 3, autoscale={"max": 4, "requests": 3})
+    await do(lambda: want_copies(shop.row, {"web": 2}, timezone.now()))
+    await do(played, row=shop.row)
+    assert await count_responses(shop, requests) == {"web-1": 3, "web-2": 3}
+
+
+async def test_first_replica_works_off_the_held_requests_while_the_others_start(shop):
+    shop.closed = {"web-2"}
+    requests = await hold_six_requests(shop, 3, replicas=2)
+    shop.slow.set()
+    assert await count_responses(shop, requests) == {"web-1": 6}
+
+
+async def test_held_requests_do_not_wait_for_replicas_that_never_come(shop):
+    requests = await hold_six_requests(shop, 2, autoscale={"max": 3, "requests": 1})
+    await Deployment.objects.aupdate(running_at=timezone.now() - timedelta(minutes=1))
+    assert await count_responses(shop, requests) == {"web-1": 6}
+
+
+async def test_replica_with_an_open_request_is_reported_as_busy(shop):
+    await do(shop.run, web=service(replicas=2))
+    names = {row.pk: row.name async for row in Allocation.objects.all()}
+    request = asyncio.create_task(visitor().get("/slow"))
+    await until(lambda: find_busy_instances(names))
+    (busy,) = find_busy_instances(names)
+    assert await count_responses(shop, [request]) == {names[busy]: 1}
 
 
 async def test_a_program_that_has_left_is_held_no_longer(sleeper):

@@ -5,10 +5,13 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
+from django.core.cache import cache
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.traffic import INTERVAL_S, INTERVALS, load_add
+from deployments.access.open.routes import route_of
+from deployments.access.open.traffic import INTERVAL_S, INTERVALS, load_add, mark_instances_busy
+from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules.assignments import Wish
 from deployments.lifecycle.allocation.services.assignments import assignments_on
 from deployments.lifecycle.allocation.services.names import drain_chosen_s
@@ -29,7 +32,7 @@ from tests.unit.deployments.lifecycle.sleep.test_sleep import (
     woken,
 )
 from tests.unit.deployments.sleeping import fall_asleep
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import changed, played, service, tree, worked
 
 __all__ = ["foreseen", "site", "unmeasured"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -65,6 +68,7 @@ def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
     first = row.instances.get()
     assert loaded(row, 6) == ["llm-1", "llm-2", "llm-3"]
     assert len(loaded(row, 1, 1)) == 3
+    assert len(loaded(row, 1, 6.9)) == 3
     assert loaded(row, 1, 7) == ["llm-1"]
     assert (row.status, row.reason) == ("Running", "")
     assert len(loaded(row, 100, 8)) == 4
@@ -141,6 +145,59 @@ def test_a_copy_that_leaves_has_its_drain_period_until_the_deployment_stops(site
     assert [drain_chosen_s(instance) for instance in row.instances.order_by("name")] == [0, 300]
     site.ask(site.alice, "shutdown", ID=row.pk)
     assert not any(map(drain_chosen_s, row.instances.all()))
+
+
+def list_routed(row):
+    return [replica.name for replica in route_of(row.pk, "llm").copies]
+
+
+@pytest.fixture
+def shrinking(site):
+    """A service that needs one of its three replicas, while the second one still answers a request."""
+    row = running(site, model())
+    loaded(row, 6)
+    loaded(row, 1, 1)
+    for minute in (7, 7.2):
+        look_while_busy(row, minute)
+    return row
+
+
+def look_while_busy(row, minute):
+    mark_instances_busy([row.allocations.get(name="llm-2").pk])
+    return loaded(row, 1, minute)
+
+
+def test_surplus_replica_gets_no_requests_and_stays_until_it_has_answered(shrinking):
+    assert look_while_busy(shrinking, 30) == ["llm-1", "llm-2"]
+    assert list_routed(shrinking) == ["llm-1"]
+    cache.delete(f"busy:{shrinking.allocations.get(name='llm-2').pk}")
+    assert loaded(shrinking, 0, 31) == ["llm-1"]
+    assert sum("llm-2 gets no new requests" in line for line in lines(shrinking)) == 1
+
+
+def test_endless_request_keeps_a_surplus_replica_for_an_hour(shrinking):
+    assert [len(look_while_busy(shrinking, minute)) for minute in (66, 68)] == [2, 1]
+
+
+def test_surplus_replica_takes_requests_again_when_the_load_returns(shrinking):
+    loaded(shrinking, 4, 8, play=False)
+    assert list_routed(shrinking) == ["llm-1", "llm-2"]
+
+
+def test_surplus_replica_takes_requests_when_no_other_is_ready(shrinking):
+    shrinking.instances.filter(name="llm-1").update(health="unhealthy")
+    assert list_routed(shrinking) == ["llm-2"]
+
+
+def test_direct_connections_get_a_default_drain_period_in_a_shrink_but_not_in_an_update(shrinking):
+    loaded(shrinking, 0, 68, play=False)
+    assert drain_chosen_s(shrinking.instances.get(name="llm-2")) == 300
+    played(shrinking)
+    old = shrinking.instances.filter(name="llm-1", version__number=1)
+    changed(shrinking, model(2))
+    while deployment_advance(shrinking.pk) and old.get().desired != "retire":
+        assert worked(shrinking)
+    assert (old.get().status, drain_chosen_s(old.get())) == ("running", 0)
 
 
 def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
