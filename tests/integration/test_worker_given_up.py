@@ -12,7 +12,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, made
 
 pytestmark = pytest.mark.timeout(600)
-OFFER = ("--cpu", "1", "--ram", "3", "--disk", "1")
+OFFER = ("--cpu", "1", "--ram", "3", "--disk", "1", "--no-gpu")
 
 
 @pytest.fixture
