@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -63,6 +64,24 @@ def lines_together() -> Iterator[None]:
     finally:
         _gathered.reset(token)
     DeploymentEvent.objects.bulk_create(lines)
+
+
+def retract_start(instance: Allocation) -> None:
+    """Correct the lines about the last start of an instance whose command turns out not to have run.
+
+    A container's init starts even if the command does not exist, and only its exit tells. The lines are reworded and
+    not deleted, because clients follow a timeline by counting its lines.
+    """
+    lines = DeploymentEvent.objects.filter(deployment=instance.deployment_id)
+    start = lines.filter(
+        allocation=instance, kind=EventKind.ALLOCATION, text__startswith=f"{instance} started"
+    ).last()
+    if start is None:
+        return
+    lines.filter(pk=start.pk).update(text=start.text.replace(" started", " is starting", 1))
+    for line in lines.filter(kind=EventKind.STATUS, pk__gt=start.pk):
+        if summary := re.fullmatch(r"(\d+ allocations?) started", line.text):
+            lines.filter(pk=line.pk).update(text=f"starting {summary[1]}")
 
 
 def page_of(deployment_id: str) -> str:

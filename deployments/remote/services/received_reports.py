@@ -30,7 +30,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import CRASHES, Cause, after_failures, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import announce, record, retract_start
 from deployments.spec.ensemble.graph import far_dependencies
 from deployments.spec.formats.answers import GivenPort
 from deployments.storage.volume.remote.services import volumes_mounted_there
@@ -193,6 +193,8 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
     if row.status != before[0] and observed.ended:
         wake(KEEP_LOG, row.pk, queue=NETWORK)
     if (row.status, row.attempt) != before:
+        if before == (Status.RUNNING, row.attempt) and row.reason == Cause.START_FAILED:
+            retract_start(row)
         data = {"status": row.status, "cause": row.reason, "exit_code": row.exit_code}
         # An attempt that is followed by another one is reported as pending, with the cause of its end.
         again = row.status == Status.PENDING and row.reason in CRASHES

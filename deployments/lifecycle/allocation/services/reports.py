@@ -36,7 +36,7 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause, after_failures, explain, failed
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
-from deployments.services.timeline import announce, lines_together, record
+from deployments.services.timeline import announce, lines_together, record, retract_start
 from deployments.spec.ensemble.model import AllocationType
 from node.machine.services.ledger import allocate_all, release
 
@@ -162,6 +162,8 @@ def _started(starts: Sequence[tuple[Allocation, Started]], now: datetime) -> dic
 def _ended(ends: Sequence[tuple[Allocation, Ended]], now: datetime) -> None:
     """Store the ends of attempts with their causes. Then restart each instance, or free its resources."""
     for row, report in ends:
+        if row.status == Status.RUNNING and report.ending.cause == Cause.START_FAILED:
+            retract_start(row)
         if report.attempt > row.attempt:
             row.attempt = report.attempt
             row.execution_id = execution_id(row)

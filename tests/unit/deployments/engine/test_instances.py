@@ -190,12 +190,16 @@ def test_retention_keeps_only_the_newest_replaced_instances(
 
 
 @pytest.mark.parametrize("others", [[], ["db"]])
-def test_timeline_does_not_count_a_failed_start_as_started(others: list[str]) -> None:
+@pytest.mark.parametrize("has_init", [False, True])
+def test_timeline_does_not_count_a_failed_start_as_started(others: list[str], has_init: bool) -> None:
     ensemble = world.ensemble({name: world.allocation("service") for name in ("broken", *others)})
     deployment = world.submit(world.make_node(), world.make_owner(), ensemble)
     deployment_advance(deployment.pk)
     for name in others:
         world.started(deployment.allocations.get(name=name))
+    if has_init:  # it starts, and only then looks for the command
+        world.started(deployment.allocations.get(name="broken"))
+        deployment_advance(deployment.pk)
     world.ended(deployment.allocations.get(name="broken"), "start_failed", None)
     deployment_advance(deployment.pk)
     starts = deployment.events.filter(text__endswith=" started").values_list("text", flat=True)
