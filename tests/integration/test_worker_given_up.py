@@ -26,6 +26,7 @@ def bed(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bed]:
 
 def test_movable_work_moves_the_rest_fails_and_a_returning_worker_removes_both(bed: Bed) -> None:
     (site,), (worker,) = bed.sites, bed.workers
+    site.cli("offboard")  # so that both deployments begin on the worker
     site.cli("onboard", "--node", worker.name, *OFFER)
     movable = deployed(site, ensemble("movable", failure_recovery="redeploy"))
     fixed = deployed(site, ensemble("fixed"))
