@@ -9,7 +9,16 @@ from django.db.models import Q
 
 from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, readable
-from deployments.models import ASLEEP, OF_ARRAY, PAUSED, Allocation, Array, Deployment, Schedule
+from deployments.models import (
+    ASLEEP,
+    OF_ARRAY,
+    PAUSED,
+    PAUSED_INSTANCE,
+    Allocation,
+    Array,
+    Deployment,
+    Schedule,
+)
 from deployments.rules import states
 from deployments.rules.versions import only
 from deployments.spec.ensemble.document import ensemble_of
@@ -44,7 +53,7 @@ def unplaced(owners: Iterable[int] | None = None) -> Iterator[Unplaced]:
     if not waiting:
         return
     instances = Allocation.objects.filter(deployment__in=rows).exclude(desired=states.Desired.RETIRE)
-    placed = set(instances.values_list("deployment_id", "name"))
+    placed = set(instances.exclude(PAUSED_INSTANCE).values_list("deployment_id", "name"))
     for row in waiting:
         ensemble = ensemble_now(row)
         for node in ensemble.nodes.values():

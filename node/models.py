@@ -106,6 +106,9 @@ class Node(Recorded):
     left_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Its worker has said that it stops, and is not back."
     )
+    removed_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="An operator has given it up, and it is not back."
+    )
     lost_at = models.DateTimeField(
         null=True,
         blank=True,

@@ -17,6 +17,7 @@ from deployments.engine.effects import wish_of
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
 from deployments.engine.rules.retiring import displacement
+from deployments.engine.rules.wording import describe_eviction, describe_lost_files
 from deployments.engine.update import course
 from deployments.lifecycle.allocation.services.lifecycle import (
     allocations_stop,
@@ -95,7 +96,7 @@ def _is_first_to_serve(action: Action) -> TypeGuard[actions.SwitchOver]:
 def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: datetime) -> None:
     match action:
         case actions.OnInstances():
-            _on_instances(deployment, action, now)
+            _on_instances(deployment, facts, action, now)
         case actions.MarkLost():
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
             record(deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site)
@@ -137,7 +138,7 @@ def _on_recovery(deployment: Deployment, facts: Facts, action: actions.OnRecover
     deployment.updates.filter(pk=deployment.update_id or 0).update(changed_at=now)
 
 
-def _on_instances(deployment: Deployment, action: actions.OnInstances, now: datetime) -> None:
+def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstances, now: datetime) -> None:
     rows = Allocation.objects.filter(pk__in=action.keys)
     if held := [
         one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
@@ -168,6 +169,10 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
             record(deployment, EventKind.RECOVERY, text)
         case actions.Resume():
             instances.resume(deployment, rows, now)
+        case actions.Evict():
+            allocations_stop(rows, Desired.STOP, action.reason)
+            rows.update(evicted=True)
+            record(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=News.EVICTED)
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
@@ -175,6 +180,8 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
             what = "the standby of " * action.instances[0].spare + action.subject
             text = f"{action.reason}: stopping {what}"[:1000]
             record(deployment, kind, text, news=displacement(action.instances))
+            if lost_files := describe_lost_files(facts, action):
+                record(deployment, EventKind.NOTICE, lost_files)
             if isinstance(action, actions.Drop):
                 rows.update(current=False)
             allocations_stop(rows, Desired.RETIRE, action.reason)

@@ -17,9 +17,10 @@ from deployments.engine import instances
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit, Plan
 from deployments.engine.rules import earlier_releases
-from deployments.engine.rules.placing import time_is_up
+from deployments.engine.rules.placing import choose_nodes_to_ask, time_is_up
 from deployments.engine.subjects import Instance, Machine
 from deployments.engine.update import moves
+from deployments.lifecycle.allocation.services.kept import TOO_LARGE
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.bids.rules.request import OutdatedThere, Requested, needed
@@ -201,6 +202,9 @@ class Bidder:
                     sleep_end([deployment])
                     self._forget(deployment.bid_requests.filter(round=deployment.attempt))
                     return None
+                if paused := [facts.returning[name].key for name in action.names if name in facts.returning]:
+                    instances.resume_paused(deployment, deployment.instances.filter(pk__in=paused), now)
+                    return None
                 providers = {name: bid.node for name, bid in winners.items()}
                 change, spare = change_in(facts), bool(action.standby)
                 rows = commit_placement(
@@ -219,7 +223,9 @@ class Bidder:
                     record(deployment, EventKind.NOTICE, text)
         except Refusal as refusal:
             lines = tuple(line(one, peer=deployment.orchestrator.name) for one in refusal.reasons)
-            return Uncommitted(refusal.detail, lines, final=refusal.code in ("quota_exceeded", USED_UP))
+            return Uncommitted(
+                refusal.detail, lines, final=refusal.code in ("quota_exceeded", USED_UP, TOO_LARGE)
+            )
         # Other sites have to commit first, and this node can use that time.
         here = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
         for executor in {
@@ -263,6 +269,7 @@ class Bidder:
             peers = Peer.objects.filter(did__in=rounds.refusers(deployment))
             away = {key for peer in peers for key in peer_keys(peer)}
             nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
+            nodes = choose_nodes_to_ask(facts, nodes)
         return self._send(request_in(facts, deployment, ensemble, nodes), now, ahead)
 
     def _open_for_standby(

@@ -137,6 +137,7 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
             return replace(again, begun=True, attempt=one.attempt + 1)
         case plan.Stop() | plan.Retire():
             one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)
+            one = replace(one, evicted=isinstance(action, plan.Evict))
             one = replace(one, current=one.current and not isinstance(action, plan.Drop))
             nothing_runs = one.live and not one.site and not one.begun
             return (

@@ -194,18 +194,33 @@ class Facts:
         return self.in_phase(Phase.RESUMING) if self.asleep else ()
 
     @cached_property
+    def paused(self) -> Mapping[str, Instance]:
+        """The instances that were evicted and wait for their machines, by name."""
+        return {name: instance for name, instance in self.current.items() if instance.paused}
+
+    @cached_property
+    def returning(self) -> Mapping[str, Instance]:
+        """The paused instances that ask their machines for bids. An update would take a refusal for its own."""
+        if self.update and self.update.state not in (UpdateState.PAUSED, UpdateState.HALTED):
+            return {}
+        return {name: instance for name, instance in self.paused.items() if not self.outdated(instance)}
+
+    @cached_property
     def missing(self) -> tuple[str, ...]:
         """The allocations that need a place. One that somebody has stopped needs none until it is started."""
         if self.waking:
             return tuple(instance.name for instance in self.waking)
         if self.job is not None:
             return ()  # its orchestrator places them
-        placed = {
-            one.name
-            for one in self.instances
-            if not (one.retired or one.spare) and (one.desired is Desired.STOP or not self.outdated(one))
-        }
+        placed = {instance.name for instance in self.instances if self._holds_place(instance)}
         return tuple(name for name in self.version if name not in placed and name not in self.held_back)
+
+    def _holds_place(self, instance: Instance) -> bool:
+        if instance.retired or instance.spare:
+            return False
+        if instance.paused:
+            return not (self.outdated(instance) or instance.name in self.returning)
+        return instance.desired is Desired.STOP or not self.outdated(instance)
 
     @property
     def pausing(self) -> bool:
@@ -232,7 +247,7 @@ class Facts:
         first = (
             () if update.state is UpdateState.HALTED else canaries(update.other, self.version, update.canary)
         )
-        gone = {name for name, one in self.current.items() if one.retired}
+        gone = {name for name, one in self.current.items() if one.retired or one.paused}
         return frozenset(self.version.keys() - gone - set(first))
 
     @cached_property
@@ -284,7 +299,7 @@ class Facts:
             return False
         if self.update.back:
             return instance.machine.id != origin.id and instance.status is not AllocationStatus.COMPLETED
-        return instance.machine.id == origin.id and (instance.live or instance.active)
+        return instance.machine.id == origin.id and (instance.live or instance.active or instance.paused)
 
     def serving(self, name: str) -> bool:
         """Say whether the instance that the id of an allocation means is to run."""

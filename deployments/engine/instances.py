@@ -12,6 +12,7 @@ from django.db.models import QuerySet
 
 from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.allocation.rules.recovery import sharers
+from deployments.lifecycle.allocation.services.kept import require_kept_files_fit
 from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
 from deployments.lifecycle.allocation.services.names import arrange_soon
 from deployments.lifecycle.allocation.services.recovery import attempt_again, attempt_end_ask
@@ -99,6 +100,7 @@ def resume(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) ->
     """Ask for the next attempts of ended instances. Raise Refusal with every reason if a node here has no room."""
     listed = list(rows.select_related("node"))
     here = [row for row in listed if not row.node.site]
+    require_kept_files_fit(here)
     commit_again(deployment, here)
     for row in listed:
         if row.node.site:
@@ -116,6 +118,13 @@ def resume(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) ->
         else:
             row.early_ends = 0
             attempt_again(row, row.desired_why, now, pause_s=0.0, scope=None)
+
+
+def resume_paused(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:
+    """Start paused instances whose machines have bid. Those on other sites follow in the engine's next step."""
+    for row in rows.select_related("node"):
+        again(deployment, row, "its machine takes it again", now)
+    resume(deployment, rows.filter(node__site=""), now)
 
 
 def stop(

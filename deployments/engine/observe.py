@@ -53,6 +53,7 @@ MACHINE: Final = (
     "node__site",
     "node__lost_at",
     "node__left_at",
+    "node__vacating",
     "node__vacate_by",
     "node__draining_at",
     f"node__preferences__{GUEST_HOURS}",
@@ -61,7 +62,7 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
-    "in_way", "gap", "must_leave", "contract__ends_at", "deployment_id",
+    "in_way", "gap", "must_leave", "evicted", "contract__ends_at", "contract__leave_at", "deployment_id",
 )  # fmt: skip
 
 
@@ -169,7 +170,11 @@ def _instances(
     columns = {row.node_id: row[len(COLUMNS) :] for row in rows}
     # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
     machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}
+    if awaited := {row.node_id for row in rows if row.evicted}:
+        for key in Node.objects.filter(pk__in=awaited, onboarding=None).values_list("pk", flat=True):
+            machines[key] = replace(machines[key], offboarded=True)
     for row in rows:
+        contract_ends = row.contract__leave_at is not None and row.contract__leave_at <= now
         unreadable = row.version_id == deployment.version_id and not version
         wanted = None if unreadable else wanted_in(row.version_id).get(row.name)
         yield Instance(
@@ -189,6 +194,9 @@ def _instances(
             gap=row.gap,
             notice=row.must_leave,
             uncovered=row.contract__ends_at is not None and row.contract__ends_at <= now,
+            # No instance outlives its contract, so it had better leave in time.
+            bound_to_machine=wanted is not None and wanted.bound_to_machine and not contract_ends,
+            evicted=bool(row.evicted),
             desired=Desired(row.desired),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
@@ -209,20 +217,23 @@ def _instances(
 
 
 def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
-    name, site, lost_at, left_at, vacate_by, draining_at, hours = columns
+    name, site, lost_at, left_at, vacating, vacate_by, draining_at, hours = columns
     if site:
         return Machine(id=key, name=name, site=site)
     if lost_at or left_at:
         # The lock keeps the node from coming back, and continuing its instances, while this step writes them off.
         locked = Node.objects.select_for_update(no_key=True).filter(pk=key)
         lost_at, left_at = locked.values_list("lost_at", "left_at").get()
+    node = Node.objects.get(pk=key) if left_at else None
     return Machine(
         id=key,
         name=name,
         lost_at=lost_at,
         offline=left_at is not None
         and key != leader_node().pk,  # a leader that starts stops its instances itself
-        given_up=left_at is not None and is_gone(Node.objects.get(pk=key), now),
+        given_up=node is not None and is_gone(node, now),
+        removed=node is not None and node.removed_at is not None,
+        moves_services=vacating and vacate_by is None,
         draining=draining_at is not None,
         reclaimed=(vacate_by is not None and vacate_by <= now)
         or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),

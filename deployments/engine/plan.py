@@ -89,6 +89,12 @@ class Stop(OnInstances):
     verb = "stop"
 
 
+class Evict(Stop):
+    """Stop them until their machine takes them again."""
+
+    verb = "evict"
+
+
 class Retire(OnInstances):
     """Stop them for good. An allocation without another instance is then missing, and is placed."""
 

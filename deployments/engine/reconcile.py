@@ -19,6 +19,7 @@ from deployments.engine.rules import (
     losing,
     moving,
     parts,
+    pausing,
     placing,
     recovering,
     retiring,
@@ -39,6 +40,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     # Which things are known to be over?
     losing.silent_sites,  # A site is lost once its leases must have run out.
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
+    pausing.pause_evicted,  # Its machine is taken back, and has the files of its containers.
     together.after_failure,  # A group ends with one of its copies, and may run again.
     ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
     updating.judge,  # For the same causes an update goes back.
@@ -46,7 +48,8 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     # Which instances have to go? Whatever the cause, they are retired.
     retiring.refused_round,  # A site did not keep its bid.
     retiring.broken_launch,  # A site was lost before everything ran.
-    retiring.evicted,  # Guest hours are over.
+    retiring.evicted,  # Its machine is taken back, and it may go elsewhere.
+    pausing.retire_stranded,  # It waits for a machine that will not take it again.
     retiring.displaced,  # It was lost or given back, and may move.
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
     retiring.superseded,  # It is new, and no longer needed.

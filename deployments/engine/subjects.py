@@ -19,6 +19,7 @@ from deployments.rules.states import (
     PartState,
     TransferState,
     UpdateState,
+    is_paused,
 )
 from deployments.rules.versions import Wanted
 from deployments.spec.ensemble.model import HEALTHY, STARTED
@@ -36,6 +37,9 @@ class Machine:
     given_up: bool = False  # it is offline, and not expected back
     reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
     draining: bool = False
+    moves_services: bool = False  # an operator has asked for that with `drain --move`, and given no deadline
+    offboarded: bool = False  # only read if it has an evicted instance
+    removed: bool = False  # it is given up, and by `worker end`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +62,8 @@ class Instance:
     gap: str = ""  # why
     notice: str = ""  # why it has to leave its machine soon
     uncovered: bool = False  # the contract under which it was placed has ended
+    bound_to_machine: bool = False  # it waits for its machine, which has the files of kept containers
+    evicted: bool = False  # its last stop was an eviction
 
     desired: Desired
     desired_attempt: int = 0  # above `attempt`: it is to start again
@@ -121,6 +127,16 @@ class Instance:
     def retired(self) -> bool:
         """Whether it will never run again, once it has stopped."""
         return self.phase in RETIRED
+
+    @property
+    def paused(self) -> bool:
+        """Whether it was evicted, and waits for its machine."""
+        return is_paused(self.desired, self.status, evicted=self.evicted)
+
+    @property
+    def can_pause(self) -> bool:
+        """Whether an eviction pauses it instead of retiring it."""
+        return self.bound_to_machine and self.phase in (Phase.SERVING, Phase.RESUMING)
 
     @property
     def ready(self) -> bool:

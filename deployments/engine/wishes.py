@@ -61,7 +61,8 @@ def allocation_stop_ask(
     Like every wish for a copy of a group, it holds for the whole group.
     """
     with _wishing(allocation) as (deployment, row):
-        _refuse_ended(deployment, row)
+        if not row.paused:
+            _refuse_ended(deployment, row)
         rows = Allocation.objects.filter(pk__in=[one.pk for one in _with_group(deployment, row)])
         grace_give(rows, grace_s)
         instances.stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())

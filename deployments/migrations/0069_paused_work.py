@@ -12,7 +12,7 @@ def mark_services(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 def mark_schedules(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
     schedules = apps.get_model("deployments", "Schedule").objects.using(schema_editor.connection.alias)
-    schedules.filter(service__off_hours_at__isnull=False).update(resting=True)
+    schedules.filter(service__off_hours_at__isnull=False).update(resting=True)  # type: ignore[misc]
 
 
 class Migration(migrations.Migration):

@@ -2,6 +2,7 @@
 
 from deployments.models.allocation import (
     BEGUN,
+    PAUSED_INSTANCE,
     RESTARTING,
     STOPPING,
     Allocation,
@@ -58,6 +59,7 @@ __all__ = [
     "OF_ARRAY",
     "RESTARTING",
     "STOPPING",
+    "PAUSED_INSTANCE",
     "UNLISTED",
     "AcceptedSite",
     "Access",

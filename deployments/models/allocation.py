@@ -28,6 +28,8 @@ BEGUN = ~Q(execution_id="") | Q(started_at__isnull=False)
 SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, Desired.STANDBY])
 # It is on its way from one attempt to the next.
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
+# It was evicted, and waits for its machine; see `Allocation.paused`.
+PAUSED_INSTANCE = Q(evicted=True, desired=Desired.STOP) & ~Q(status=states.AllocationStatus.COMPLETED)
 
 
 class Allocation(Recorded):
@@ -341,6 +343,8 @@ class Allocation(Recorded):
         """The status as people see it: `node lost` instead of `running`, `standby` instead of `pending`."""
         if self.status == self.Status.PENDING and self.desired == Desired.STANDBY:
             return self.Status.STANDBY
+        if self.paused and self.status in ALLOCATION_TERMINAL:
+            return "paused"
         return "node lost" if self.status == self.Status.RUNNING and self.node.lost_at else self.status
 
     @property

@@ -43,6 +43,7 @@ class Cause(StrEnum):
         "stopped_there"  # its provider has ended it, although the orchestrator did not ask for that
     )
     LEASE_OVER = "lease_over"  # its provider has given it back: its lease or the guest hours are over
+    EVICTED = "evicted"  # its provider has taken the machine back, and keeps the container
     UNCONFIRMED = "unconfirmed"  # its site or node was unreachable when it was to stop
 
 
@@ -125,6 +126,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "a site that hears from this one, and has guest hours",
         "start it again, or let it move by itself (failure_recovery: redeploy)",
     ),
+    Cause.EVICTED: ("a machine that takes guests", f"wait for the machine, or {DMS} move {{deployment}}"),
     Cause.UNCONFIRMED: (
         "a site or node that confirms its end",
         "wait: it is stopped as soon as that answers",

@@ -44,6 +44,8 @@ class Wanted:
     public: bool = False  # it has public ports
     far: tuple[str, ...] = ()  # its dependencies on other ensemble nodes
     shared: bool = False  # it shares a network with another allocation
+    # Its ensemble node keeps containers, and the file does not allow to lose them.
+    bound_to_machine: bool = False
 
     def policy(self, *, back: bool = False) -> UpdateSpec:
         """Return how its instances are replaced by an update, or by one that goes `back`."""
@@ -83,7 +85,7 @@ class Wanted:
     @property
     def leased_on_resume(self) -> bool:
         """Whether it may go elsewhere if its site cannot start it again. It would lose the files of its container."""
-        return self.redeploy or not self.spec.workload.keep_container
+        return self.redeploy or not (self.bound_to_machine or self.spec.workload.keep_container)
 
 
 def outline(ensemble: Ensemble) -> dict[str, Wanted]:
@@ -95,6 +97,7 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
         for name in (spec.name, spec.network_of)
     }
     far = far_dependencies(ensemble)
+    bound = {node.name for node in ensemble.nodes.values() if _is_bound_to_machine(ensemble, node)}
     return {
         name: Wanted(
             spec=ensemble.allocations[name],
@@ -108,10 +111,19 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
             public=name in node.ports_by_allocation,
             far=far.get(name, ()),
             shared=name in sharing,
+            bound_to_machine=node.name in bound,
         )
         for node in ensemble.nodes.values()
         for name in node.allocations
     }
+
+
+def _is_bound_to_machine(ensemble: Ensemble, node: NodeSpec) -> bool:
+    specs = [ensemble.allocations[name] for name in node.allocations]
+    # A group gets new containers whenever it starts again.
+    if node.redeploys or any(spec.group for spec in specs):
+        return False
+    return any(spec.workload.keep_container for spec in specs)
 
 
 def content_of(spec: AllocationSpec) -> dict[str, Any]:

@@ -181,7 +181,7 @@ def beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
         return False
     with transaction.atomic():
         since = row.values_list("lost_at", flat=True).first()
-        if row.update(last_seen_at=now, left_at=None, lost_at=None):
+        if row.update(last_seen_at=now, left_at=None, lost_at=None, removed_at=None):
             changed(f"node.{node.pk}")
             freed.send(sender=None, node_id=node.pk)
         if since is not None:

@@ -1,4 +1,4 @@
-"""A kept container that gets other GPUs or ports is replaced, and the new one has its files."""
+"""A kept container that gets other GPUs, ports or secrets is replaced, and the new one has its files."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from dataclasses import replace
 import pytest
 
 from deployments.rules.ports import PortBinding
+from deployments.spec.ensemble.model import KeySpec
 from tests.support.nvidia import UUIDS, emulated
-from workers.executors.base import ExecutorError
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.launch import Launch, LeftOverError
 from workers.executors.docker.starting.resuming import Resumptions
 from workers.executors.order import Mount
+from workers.storage.secret.keys import SSH, copies_of
 
 MIB = 1 << 20
 COUNT = "echo x >> /starts; grep -c x /starts"
@@ -148,3 +151,35 @@ def test_a_start_that_fails_leaves_the_old_container(rig):
     with pytest.raises(ExecutorError, match="more than its disk"):
         rig.docker.start(attempt(rig, 3, disk_bytes=1))
     assert ran(rig, attempt(rig, 4)) == "2\n"
+
+
+@pytest.mark.parametrize("afterwards", ["true", "rm /lab/file /real/token", "rm -r /lab /root/.ssh"])
+def test_secrets_and_keys_are_written_anew(rig, image, afterwards):
+    # One replaces a file of the image, and one lies behind a link.
+    paths = ("/lab/file", "/linked/token")
+    script = f"{COUNT}; cat {' '.join(paths)} /root/.ssh/authorized_keys; {afterwards}"
+    for number, value in enumerate(("old", "new"), 1):
+        request = attempt(
+            rig,
+            number,
+            script,
+            params={"image": image, "files": [{"path": path, "content": f"{value}\n"} for path in paths]},
+            copies=copies_of([KeySpec(type=SSH, secret="key")], {"key": value.encode()}),
+            secret_places=frozenset({*paths, SSH}),
+        )
+        assert ran(rig, request).split() == [str(number), value, value, value]
+
+
+def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):
+    ran(rig, first := attempt(rig, 1))
+    (blocked,) = containers(rig, docker_client)
+    let_run = Launch._let_run
+
+    def refuse_blocked(launch, container):
+        if container == blocked["Id"]:
+            raise LeftOverError(Cause.START_FAILED, "task already exists")
+        let_run(launch, container)
+
+    monkeypatch.setattr(Launch, "_let_run", refuse_blocked)
+    assert ran(rig, attempt(rig, 2, port=first.ports[0].public)) == "2\n"
+    assert len(containers(rig, docker_client)) == 1

@@ -129,21 +129,12 @@ def test_a_volume_that_was_deleted_meanwhile_is_filled_again(rig: Rig, tmp_path:
         shutil.rmtree(volume)
 
 
-def test_a_changed_secret_brings_a_new_container_and_a_note(rig: Rig) -> None:
+def test_changed_secret_in_a_variable_keeps_the_files(rig):
     ran(rig, attempt(rig, 1))
-    changed = {"environment": ["PASSWORD=new"]}
-    assert ran(rig, second := attempt(rig, 2, params=changed)) == "start 1, 2 lines\n"
-    (found,) = rig.docker.executions(rig.node)
-    assert found.execution_id == second.execution_id
-    assert "a new container" in rig.docker.inspect(found.execution_id).notes[0]
-    ran(rig, third := attempt(rig, 3, params=changed))
-    assert rig.docker.inspect(third.execution_id).notes == ()
-
-
-def test_an_attempt_that_may_not_resume_removes_the_container_before(rig: Rig) -> None:
-    ran(rig, attempt(rig, 1))
-    assert ran(rig, attempt(rig, 2, resumes=False)) == "start 1, 2 lines\n"
-    assert len(rig.docker.executions(rig.node)) == 1
+    second = attempt(rig, 2, params={"environment": ["PASSWORD=new"]})
+    assert ran(rig, second) == "start 2, 3 lines\n"
+    assert [execution.execution_id for execution in rig.docker.executions(rig.node)] == [second.execution_id]
+    assert rig.docker.inspect(second.execution_id).notes == ()
 
 
 def test_a_container_is_found_when_the_home_has_forgotten_its_attempt(rig: Rig) -> None:

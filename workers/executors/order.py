@@ -97,8 +97,6 @@ class WorkOrder:
     gpus: tuple[GpuDocument, ...] = ()
     ports: tuple[PortBinding, ...] = ()
     mounts: tuple[Mount, ...] = ()
-    # With `keep_container`: the container of the attempt before may serve.
-    resumes: bool = True
     # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
     image: Ran = Ran()
     dns_name: str = ""
@@ -127,6 +125,8 @@ class ExecutionRequest(WorkOrder):
     unnamed: Unnamed = lambda paths: ()
     # Files to put into the execution before it starts, by their place in it.
     copies: tuple[tuple[str, Archive], ...] = ()
+    # The places of those, and of the workload's files, that hold secrets or keys.
+    secret_places: frozenset[str] = frozenset()
     # The first files of new volumes, by their folders. Each archive puts them at `BEGINS`.
     beginnings: tuple[tuple[Path, Archive], ...] = ()
     # Each brings the files of a volume up to date before it starts, given its user (uid, gid).

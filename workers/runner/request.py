@@ -109,8 +109,6 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
         gpus=tuple(gpu.document() for gpu in granted.gpus),
         ports=allocation.bindings,
         mounts=mounted,
-        # With the files that have filled its disk, it would end again at once.
-        resumes=allocation.reason != Cause.DISK_LIMIT,
         image=image_to_run(allocation),
         dns_name=allocation.dns_name,
         naming=naming_of(spec, allocation.dns_name),

@@ -207,6 +207,7 @@ class Conversation:
             attempt=row.attempt,
             reason=row.cause,
             up_at=row.up_at,
+            can_pause=row.can_pause and not row.leased,
         )
         reported = InstanceReport(
             name=one.name,
@@ -222,7 +223,8 @@ class Conversation:
                 up_at=one.up_at,
                 early_ends=one.early_ends,
             ),
-            given_back="given back" if one.retired and not self.site.whole else "",
+            given_back="given back" if (one.retired or one.paused) and not self.site.whole else "",
+            paused=one.paused,
         )
         if (new := believed(known, reported, report.job, self._world.now)) is not None:
             self.deployment.change(

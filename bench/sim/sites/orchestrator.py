@@ -108,7 +108,9 @@ class Orchestrated(Deployment):
     def move_to(self, target: Node | None) -> None:
         """Move all that runs elsewhere to a node, or everything to any other."""
         rows, now = self.rows, self.world.now
-        running = (one for one in rows.current.values() if one.live and one.desired is Desired.RUN)
+        running = (
+            one for one in rows.current.values() if one.paused or (one.live and one.desired is Desired.RUN)
+        )
         origins = {one.node: one.machine for one in running if target is None or one.machine.id != target.id}
         home, origin = self.volume.home, origins.get(self.volume.node)
         starting = (
@@ -249,6 +251,10 @@ class Orchestrated(Deployment):
         }
 
     def _commit(self, action: Commit) -> Bidding:
+        if paused := [self.rows.returning[name] for name in action.names if name in self.rows.returning]:
+            for instance in paused:
+                self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
+            return None
         new = [self._instance(name, action) for name in action.names]
         if not keeps_bids(self.world, self.rows.id, [one for one in new if not one.site]):
             return facts.Uncommitted("its node has no room", ())
@@ -271,6 +277,7 @@ class Orchestrated(Deployment):
             awaited_to_end=wanted.spec.ready_when == COMPLETED,
             redeploy=wanted.redeploy,
             fenced=wanted.fenced,
+            bound_to_machine=wanted.bound_to_machine,
             spare=bool(action.standby),
             desired=Desired.HOLD,
             leased=bool(machine.site),

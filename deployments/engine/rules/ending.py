@@ -8,7 +8,7 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Uncommitted, Unplaced
-from deployments.engine.plan import Action, Discard, Fail, Retire, Stop, WriteOff
+from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, WriteOff
 from deployments.engine.rules import earlier_releases, placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
@@ -39,7 +39,12 @@ def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
         if earlier_releases.whole_job(facts) or not staying:
             yield Fail(why, given_back=True)
             return
-        yield Retire(why, instances)
+        for pauses, alike in grouped(instances, _pauses_at_provider).items():
+            yield Evict(why, alike) if pauses else Retire(why, alike)
+
+
+def _pauses_at_provider(instance: Instance) -> bool:
+    return instance.can_pause and instance.machine.reclaimed and not instance.leased
 
 
 def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
@@ -121,6 +126,8 @@ def stop(facts: Facts, now: datetime) -> Iterator[Action]:
     """Stop every instance."""
     why = ASLEEP if facts.asleep else facts.failure or SHUT_DOWN
     wanted = [one for one in facts.instances if one.active or (one.desired in WANTED and not one.current)]
+    if facts.job is None:  # a provider has yet to report why they have ended
+        wanted += facts.paused.values()
     # A provider keeps each instance, because it reports on them.
     held = [one for one in facts.instances if one.desired is Desired.HOLD and facts.job is None]
     if held:

@@ -18,13 +18,14 @@ from deployments.spec.ensemble.model import AllocationType
 
 
 def on_notice(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Move the ensemble nodes away from machines whose owners want them back."""
+    """Move the ensemble nodes away from machines whose owners want them back, unless that would lose files."""
     told = [one for one in facts.current.values() if one.notice and (one.active or may_move(one))]
     if not told or facts.update is not None or facts.running_at is None:
         return
     if facts.moved_at is not None and now < facts.moved_at + timedelta(seconds=NUMBERS.move_again_s):
         return
     free = [one for one in told if not (facts.outdated(one) or facts.version[one.name].pinned)]
+    free = [instance for instance in free if instance.machine.moves_services or not instance.bound_to_machine]
     specs = {one: facts.version[one.name].spec for one in free if earlier_releases.sends_volumes(facts, one)}
     # A task without volumes gains nothing by leaving early.
     leaving = [one for one, spec in specs.items() if spec.type == AllocationType.SERVICE or spec.volumes]

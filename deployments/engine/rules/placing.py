@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
@@ -31,6 +31,8 @@ def place(facts: Facts, now: datetime) -> Iterator[Action]:
         case Won(machines):
             won = {node: one for node, one in machines.items() if homes.get(node, one).id == one.id}
             if names := tuple(name for name in names if facts.version[name].node in won):
+                # A commit either resumes instances or creates them. The others follow in the next round.
+                names = tuple(name for name in names if name in facts.returning) or names
                 yield Commit(_bid(won, facts.nodes_of(names)), names, won)
         case Uncommitted(detail, lines):
             again = ", asking for bids again" if facts.launching else ""
@@ -39,7 +41,9 @@ def place(facts: Facts, now: datetime) -> Iterator[Action]:
             yield from _wait(facts, facts.bidding, now)
         case Unplaced(nodes, lines):
             why = sentence(lines[0]) if lines else "no node bid"
-            yield Explain(f"{', '.join(nodes)} cannot be placed now: {why}", lines)
+            paused = {instance.node for instance in facts.returning.values()}
+            state = "is paused, and waits for its machine" if paused >= set(nodes) else "cannot be placed now"
+            yield Explain(f"{', '.join(nodes)} {state}: {why}", lines)
 
 
 def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
@@ -53,6 +57,7 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     if any(awaited(part, now) for part in answering):
         return ()
     leaving = {one.node for one in facts.in_phase(Phase.RETIRING) if one.current}
+    leaving |= {instance.node for instance in facts.paused.values() if instance.live}
     if leaving and facts.launching:
         return ()
     waiting = together.unplaceable(facts, leaving, now)
@@ -68,7 +73,9 @@ def homes_of(facts: Facts, nodes: tuple[str, ...]) -> dict[str, Machine]:
 
 def _homes(facts: Facts) -> dict[str, Machine]:
     """Return the machine of each ensemble node with allocations that stay, or have their new instance already."""
-    return {**{one.node: one.machine for one in facts.active if not facts.outdated(one)}, **facts.kept_on}
+    placed = (*facts.paused.values(), *facts.active)
+    homes = {instance.node: instance.machine for instance in placed if not facts.outdated(instance)}
+    return {**homes, **facts.kept_on}
 
 
 def former_homes(facts: Facts) -> dict[str, Machine]:
@@ -94,6 +101,14 @@ def former_homes(facts: Facts) -> dict[str, Machine]:
     homes |= {node: one for node, one in latest.items() if node not in apart}
     staying = _homes(facts)
     return {node: one for node, one in homes.items() if node not in staying}
+
+
+def choose_nodes_to_ask(facts: Facts, nodes: Sequence[str]) -> list[str]:
+    """Return the ensemble nodes of the next round. A round is all or nothing, so paused machines take turns."""
+    awaited_machines = {instance.node: instance.machine.id for instance in facts.returning.values()}
+    machines = list(dict.fromkeys(awaited_machines.get(node) for node in nodes))
+    machine = machines[facts.round % len(machines)]
+    return [node for node in nodes if awaited_machines.get(node) == machine]
 
 
 def _pause_over(facts: Facts, now: datetime) -> bool:

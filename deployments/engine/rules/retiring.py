@@ -103,7 +103,8 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return f"the rest of {one.node} has moved"
         wanted = facts.version[one.name]
         # A machine that is only offboarded and stopped looks given up, too. It may return with a kept container.
-        if one.machine.given_up and (wanted.restores or not wanted.spec.workload.keep_container):
+        may_leave = one.machine.removed or wanted.restores or not wanted.spec.workload.keep_container
+        if one.machine.given_up and may_leave:
             return f"its node {one.machine.name} was given up"
         if wanted.restores and not one.site:
             if lease_over(one.machine.lost_at, now):
@@ -152,7 +153,7 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
             return ""
         if before is one or before.retired:
             return "it could not be prepared" if one.phase is Phase.ABORTED else ""
-        if before.desired is Desired.STOP:
+        if before.desired is Desired.STOP and not before.paused:
             return "somebody has stopped what it replaces"
         return "" if facts.outdated(before) else "the deployment has another version by now"
 
@@ -217,6 +218,6 @@ def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
         return  # a task that has completed runs again only if it has changed
     retired = (one for name in facts.missing if (one := facts.current.get(name)) and one.retired)
     moving = {one.node for one in retired if not facts.outdated(one)}
-    moving -= {one.node for one in facts.active}
+    moving -= {instance.node for instance in (*facts.active, *facts.paused.values())}
     if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):
         yield Retire("its ensemble node moves", ended)

@@ -50,6 +50,8 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     if facts.unlinked or not all(facts.confirmed(one) for one in new if one.phase is Phase.HELD):
         new = [one for one in new if one.phase is Phase.STANDING_BY]
     free = [] if facts.predecessors else _free(facts, new, now)
+    if replaced := tuple(facts.paused[instance.name] for instance in free if instance.name in facts.paused):
+        yield Retire("the new one starts", replaced)
     for beside, instances in grouped(free, lambda one: not one.current and facts.serving(one.name)).items():
         if beside:
             yield RunBeside("what they replace serves until they are up", instances)
@@ -73,6 +75,8 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
         preparing = one.phase is Phase.STANDING_BY and not facts.prepared(one)
         preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
         preparing |= one.node in facts.recoveries
+        # A paused container goes only for a successor that has got its image.
+        preparing |= one.name in facts.paused and not facts.prepared(one)
         if one.key not in due or preparing or awaited_afar(facts, one) or turns.in_way(facts, one):
             waiting.add(one.name)
     while True:
@@ -109,7 +113,8 @@ def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let an instance that runs beside another take its place, once it is up or the other has ended."""
     beside = facts.in_phase(*BESIDE)
     taking = tuple(one for one in beside if turns.passed(facts, one, now) or not facts.serving(one.name))
-    if before := tuple(facts.current[one.name] for one in taking if facts.serving(one.name)):
+    names = (instance.name for instance in taking)
+    if before := tuple(facts.current[name] for name in names if facts.serving(name) or name in facts.paused):
         yield Retire("the new one is up", before)
     if taking:
         yield SwitchOver("they are up" if before else "what they replace has ended", taking)

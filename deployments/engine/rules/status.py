@@ -90,6 +90,8 @@ def _placing(facts: Facts) -> Standing | None:
     earlier = (one for one in facts.instances if one.desired is Desired.RUN and not (unsure or facts.asleep))
     if not facts.launching or any(one.active or facts.job is None for one in earlier):
         nodes = dict.fromkeys((*facts.nodes_of(facts.missing), *(one.node for one in held)))
+        if facts.returning:
+            return Standing(Status.UPDATING, f"paused: {names_of(facts.returning.values())}")
         return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
     if facts.status is Status.PROVISIONING and not facts.missing:
         return None  # its instances have stood by, so it does not go back to Committing

@@ -91,8 +91,10 @@ def _unsettled(facts: Facts) -> set[str]:
 
     def settled(name: str) -> bool:
         one = facts.current.get(name)
-        if name in facts.held_back or (one is not None and one.desired is Desired.STOP):
+        if name in facts.held_back or (one is not None and one.desired is Desired.STOP and not one.paused):
             return True
+        if one is not None and one.paused:
+            return not facts.outdated(one)
         return (
             one is not None and one.desired is Desired.RUN and not (facts.outdated(one) or name in unproven)
         )

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.engine.facts import Facts
+from deployments.engine.plan import Evict, Retire, names_of
 from deployments.engine.subjects import Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
 from deployments.rules.reasons import Line, complete, sentence
@@ -142,3 +143,30 @@ def unready_line(facts: Facts, one: Instance, allowed_s: float) -> Line:
             "hint": hint,
         }
     )
+
+
+def describe_eviction(facts: Facts, action: Evict) -> str:
+    """Return the timeline's sentence about paused instances."""
+    text = f"{action.reason}: pausing {action.subject}"[:800]
+    if facts.job is not None:
+        return text
+    return (
+        f"{text}. It waits for its machine, which keeps the containers' files; "
+        f"{DMS} move {facts.id[:8]} starts it elsewhere without them"
+    )
+
+
+def describe_lost_files(facts: Facts, action: Retire) -> str:
+    """Return which kept containers go although no new version replaces them, or ""."""
+    losing = [
+        instance
+        for instance in action.instances
+        if instance.current
+        and instance.begun
+        and (wanted := facts.version.get(instance.name))
+        and wanted.hash == instance.hash
+        and wanted.spec.workload.keep_container
+    ]
+    if not losing or facts.job is not None:
+        return ""
+    return f"{names_of(losing)[:800]}: files outside of volumes do not follow into the next container"

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 
+from django.db.models import Q
+
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -18,7 +20,7 @@ from deployments.engine.update import course
 from deployments.engine.update.moves import is_lost
 from deployments.engine.wishes import deployment_start, refuse_job
 from deployments.lifecycle.version.selectors import copies_placed, ensemble_in, has_run
-from deployments.models import Allocation, Deployment, Update, Version
+from deployments.models import PAUSED_INSTANCE, Allocation, Deployment, Update, Version
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
@@ -92,12 +94,13 @@ def change_to(
 
 
 def running_on(deployment: Deployment) -> dict[str, Node]:
-    """Return the node of each ensemble node of which something runs."""
+    """Return the node of each ensemble node of which something runs or is paused."""
     return {row.ensemble_node: row.node for row in _running(deployment)}
 
 
 def _running(deployment: Deployment) -> list[Allocation]:
-    rows = deployment.allocations.filter(desired=Desired.RUN).exclude(status__in=states.ALLOCATION_TERMINAL)
+    running = Q(desired=Desired.RUN) & ~Q(status__in=states.ALLOCATION_TERMINAL)
+    rows = deployment.allocations.filter(running | PAUSED_INSTANCE)
     return list(rows.select_related("node").defer("spec"))
 
 

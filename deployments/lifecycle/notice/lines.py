@@ -19,6 +19,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.notice import rules
 from deployments.lifecycle.notice.rules import CALM, Failure
 from deployments.lifecycle.notice.watching import seen_since
+from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
@@ -174,6 +175,12 @@ def _turn(line: DeploymentEvent) -> Told | None:
     return Told(Kind.LEFT_QUEUE, f"line:{line.pk}", "has left the queue", text)
 
 
+def _waits_for_machine(deployment: Deployment) -> bool:
+    """Say whether an eviction pauses all of a deployment. The end of a contract makes it move."""
+    bound = all(wanted.bound_to_machine for wanted in wanted_in(deployment.version_id).values())
+    return bound and not deployment.update_id and not deployment.allocations.exclude(contract=None).exists()
+
+
 def _move(line: DeploymentEvent) -> Told | None:
     """Judge a step of a move that the owner did not ask for. All steps and tries are one notice."""
     deployment = line.deployment
@@ -181,6 +188,11 @@ def _move(line: DeploymentEvent) -> Told | None:
         mended(Kind.MUST_MOVE, key=deployment.pk)
     if deployment.stopping or not deployment.launched:
         return None
+    if _waits_for_machine(deployment) and line.news == News.EVICTED:
+        text = "The owners of its machine take that back. It keeps its files, and continues there afterwards."
+        if until := line.data.get("until"):
+            text += f" Save what is in its memory until {datetime.fromisoformat(until):%Y-%m-%d %H:%M %Z}."
+        return Told(Kind.MUST_MOVE, deployment.pk, "has to pause", text)
     if line.news == News.DISPLACED:
         text = "Its machine is lost, or no longer runs it. It starts again where there is room."
     elif until := line.data.get("until"):

@@ -21,6 +21,7 @@ class Known:
     attempt: int
     reason: str
     up_at: datetime | None = None
+    can_pause: bool = False  # it serves without a lease, and is bound to its machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +36,7 @@ class JobReport:
 def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -> Observed | None:
     """Return the new facts of an instance; None if the report cannot change them.
 
-    What the provider has stopped without being asked counts as failed.
+    What the provider has stopped without being asked counts as failed, unless it can pause.
     """
     if not _may_tell(known, one.observed):
         return None
@@ -54,10 +55,13 @@ def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -
         # A part that ends as a whole is lost only when all of it has ended.
         return replace(observed, status=known.status, reason=known.reason, ended_at=None)
     why = one.given_back or job.reason or observed.detail or "stopped by its provider"
+    why = why.replace("\x00", "")[:4000]
+    # A provider that gives a whole job back only stops its instances, and so keeps their containers.
+    kept = one.paused or (job.lease_over and not one.given_back and one.round is not None)
+    if kept and known.can_pause:
+        return replace(observed, status=AllocationStatus.TERMINATED, reason=Cause.EVICTED, detail=why)
     cause = Cause.LEASE_OVER if one.given_back or job.lease_over else Cause.STOPPED_THERE
-    return replace(
-        observed, status=AllocationStatus.FAILED, reason=cause, detail=why.replace("\x00", "")[:4000]
-    )
+    return replace(observed, status=AllocationStatus.FAILED, reason=cause, detail=why)
 
 
 def _may_tell(known: Known, observed: Observed) -> bool:

@@ -113,7 +113,8 @@ class InstanceReport:
     observed: Observed
     node_lost: bool = False
     wanted: bool = False  # the provider has no wish to stop it
-    given_back: str = ""  # why the provider has retired it
+    given_back: str = ""  # why the provider has retired or paused it
+    paused: bool = False  # it may start again in its container
     ports: tuple[int, ...] = ()
     host: str = ""
     in_way: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
@@ -160,6 +161,7 @@ class InstanceReport:
             node_lost=body.get("node_lost") is True,
             wanted=body.get("wanted") is True,
             given_back=text("given_back"),
+            paused=body.get("paused") is True,
             ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
             host=text("host")[:255],
             in_way=tuple(one for one in in_way if isinstance(one, str)) if isinstance(in_way, list) else (),
@@ -181,6 +183,8 @@ class InstanceReport:
                 "in_way": list(self.in_way),
                 "gap": self.gap,
             }
+        if self.paused:
+            body["paused"] = True
         return body
 
 

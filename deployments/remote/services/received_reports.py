@@ -16,7 +16,7 @@ from deployments.billing.cost.services.mirror import spans_infer, spans_take
 from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
 from deployments.lifecycle.allocation.services.recovery import group_goes_on
 from deployments.lifecycle.nodes.services.loss import note_node_back, note_node_lost
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
 from deployments.models import Allocation, Deployment, Part
 from deployments.placement.services.commit import ports_given
 from deployments.remote.messages import JobState
@@ -155,6 +155,7 @@ def gone(rows: QuerySet[Allocation], now: datetime) -> None:
 
 
 def _known(part: Part, row: Allocation) -> Known:
+    serves = row.current and row.desired == Desired.RUN and not row.leased
     return Known(
         desired=Desired(row.desired),
         desired_attempt=row.desired_attempt,
@@ -163,6 +164,7 @@ def _known(part: Part, row: Allocation) -> Known:
         attempt=row.attempt,
         reason=row.reason,
         up_at=row.up_at,
+        can_pause=serves and wanted_in(row.version_id)[row.name].bound_to_machine,
     )
 
 

@@ -26,7 +26,7 @@ from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.starting import connecting, first_files, subpaths, updates, volumes
 from workers.executors.docker.starting.carrying import Carrier
-from workers.executors.docker.starting.resuming import CHANGED, Inherited, Resumptions, kept_labels
+from workers.executors.docker.starting.resuming import FILES_LOST, Inherited, Resumptions, fingerprint
 from workers.executors.order import ExecutionRequest
 from workers.images.platforms import chosen, inspected
 from workers.network.bridges import Networks
@@ -51,8 +51,8 @@ class Launch:
     1. Create the container without looking for its image first. The image is obtained only when the engine reports that
        it is missing. A name in use means that the execution exists, and it is adopted. With `keep_container`, that
        of the attempt before has got the name first.
-    2. Copy the first files into a new container and into new volumes. In place of a kept container with other GPUs or
-       ports, it gets the files of that one, which stays until the new one has started.
+    2. Copy the first files into a new container and into new volumes. In place of a kept container with other GPUs,
+       ports or secrets, it gets the files of that one, which stays until the new one has started.
     3. Connect it to its other networks, and start it. If a network has vanished meanwhile, create that again, once.
     4. Limit its processor time, if it has started with more.
 
@@ -93,7 +93,8 @@ class Launch:
         self._await_firewall = await_firewall
         self._name = provision.container_name(request.node_did, request.execution_id)
         self._asked: NewContainer = {}  # the document with which the container is created
-        self._changed = False  # whether the container of the attempt before could not serve
+        self._files_lost = False  # whether the engine has lost the container of the attempt before
+        self._unstartable = False  # whether that container cannot start again
         self.carried = False  # whether the container has the image and the files of that one
         self._nano_cpus = 0  # the limit that the container gets after its start
         self._refused: frozenset[str] = frozenset()  # the limits that the engine refused to this container
@@ -140,8 +141,11 @@ class Launch:
         except ExecutorError as error:
             # An engine that has not answered may have started it. The next try adopts it, so it runs only once.
             answered = error.cause is not Cause.ENGINE_UNREACHABLE
-            if (answered and not resumed) or isinstance(error, LeftOverError):
+            if answered and not resumed:
                 self._discard(container)
+            elif isinstance(error, LeftOverError):
+                self._resumptions.give_back(self._inspect(container))
+                self._unstartable = True
             raise
         if inherited.source:
             self._resumptions.release(inherited.source)
@@ -151,8 +155,9 @@ class Launch:
         if not self._request.workload.keep_container or self._request.attempt <= 1:
             return Inherited()
         with self._engine.errors("looking for the container of the attempt before"):
-            inherited = self._resumptions.take_over(self._request, self._document()["Labels"])
-        self._changed |= inherited.lost
+            digest = None if self._unstartable else self._document()["Labels"][provision.KEPT]
+            inherited = self._resumptions.take_over(self._request, digest)
+        self._files_lost |= inherited.lost
         if inherited.source:
             self._request, self._image_id = replace(self._request, image_id=inherited.source["Image"]), ""
             self.carried = True
@@ -276,10 +281,10 @@ class Launch:
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
-            document["Labels"] |= kept_labels(
+            document["Labels"][provision.KEPT] = fingerprint(
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
-        if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:
+        if told := [*notes(lacks), *provision.notes(request, surroundings), *[FILES_LOST] * self._files_lost]:
             document["Labels"][NOTES] = "\n".join(told)
         document = without(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)

@@ -56,8 +56,15 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
         workload = filled(request.workload, plain)
     except Refusal as refusal:
         raise ExecutorError(Cause.START_FAILED, f"its secrets are not available: {refusal.told}") from None
-    copies = (*request.copies, *copies_of(keys, plain))
-    return replace(request, workload=workload, covers=covers, copies=copies)
+    key_files = copies_of(keys, plain)
+    places = {place for place, _ in key_files} | {file.path for file in request.workload.files if file.secret}
+    return replace(
+        request,
+        workload=workload,
+        covers=covers,
+        copies=(*request.copies, *key_files),
+        secret_places=frozenset(places),
+    )
 
 
 def _obtained(allocation: Allocation, names: set[str]) -> Values:

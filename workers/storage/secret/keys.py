@@ -44,6 +44,8 @@ def _archive(keys: list[Key], inside: Inside) -> Iterator[bytes]:
     files = {posixpath.normpath(place): data for _, place, data in keys if place}
     if lines := [data.strip() for _, place, data in keys if not place]:
         there = b"".join(inside.read(logins) or ()).strip()
+        # A home in a volume has them from the container before.
+        lines = [line for key in lines for line in key.splitlines() if line not in there.splitlines()]
         files[logins] = b"\n".join([*([there] if there else []), *lines]) + b"\n"
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from datetime import timedelta
 
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.failures import Cause
+from deployments.rules.limits import ceiling
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
+from node.machine.rules.quantities import show_bytes
+from node.machine.services.kept import kept_bytes
 from node.models import Peer
+from node.selectors import onboarded
 
+TOO_LARGE = "kept_files_too_large"
 ASKED = Q(**{f"spec__execution__params__{KEEP}": True})
 HELD = Q(held_bytes__gt=0, status__in=states.ALLOCATION_TERMINAL)
 
@@ -56,6 +63,23 @@ def kept_of(deployment_ids: Collection[str]) -> dict[str, list[str]]:
     return kept
 
 
+def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
+    """Raise Refusal for a container whose own files are above its disk limit. It would end again at once."""
+    for instance in instances:
+        if instance.reason != Cause.DISK_LIMIT or not instance.workload.keep_container:
+            continue
+        size = kept_bytes(instance.node, allocation_id=instance.pk)
+        offer = onboarded(instance.node) or instance.resources
+        limit = ceiling(instance.declared.resources.details, instance.resources, offer).disk_bytes
+        if size > limit:
+            raise Refusal(
+                TOO_LARGE,
+                f"the container of {instance} has {show_bytes(size)} of files, and may have {show_bytes(limit)}",
+                status=409,
+                hint=f"save what you need with {DMS} cp; {DMS} deploy --replace then starts without them",
+            )
+
+
 def _welcome() -> Q:
     """Return the condition for allocations that may leave anything on their node."""
     offered = Q(node__onboarding__isnull=False, deployment__delete_wanted=False)
@@ -79,4 +103,4 @@ def _may_start_again() -> Q:
         deployment__in=Deployment.objects.filter(PAUSED)
     )
     retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
-    return startable & ~crashed_long_ago & ~retired & ~Q(reason=Cause.DISK_LIMIT)
+    return startable & ~crashed_long_ago & ~retired

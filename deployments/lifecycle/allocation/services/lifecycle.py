@@ -42,7 +42,7 @@ def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
 
 def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:
     """Ask to stop or retire these allocations. Those of this site that have had no attempt end at once."""
-    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=why[:120])
+    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=why[:120], evicted=None)
     here = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
     listed = list(here.only("deployment_id", "node_id", "attempt", "execution_id"))
     # A node also gives up a preparation.

@@ -213,7 +213,7 @@ def _verdict(row: Allocation, ending: Ending) -> Verdict:
     is_task = row.type == AllocationType.TASK
     if ending.cause == Cause.COMPLETED and is_task and row.restarting:
         return Verdict(Status.COMPLETED, Cause.COMPLETED, f"{row} completed before its group was restarted")
-    if ending.cause == Cause.COMPLETED and is_task and row.desired == Desired.RETIRE:
+    if ending.cause == Cause.COMPLETED and is_task and (row.desired == Desired.RETIRE or row.paused):
         return Verdict(Status.COMPLETED, Cause.COMPLETED, f"{row} completed before it was stopped")
     if row.stopping and ending.cause == Cause.KILLED:
         return Verdict(Status.TERMINATED, Cause.KILLED, f"{row} was {explain(ending.cause, ending.detail)}")

@@ -24,6 +24,7 @@ from node.actors.registry import Call
 from node.hosts.selectors import leader_node
 from node.hosts.services import host_remove
 from node.machine.services.hardware import node_event
+from node.machine.services.kept import kept_drop
 from node.models import Node, Onboarding
 from node.wake import wake
 from node.workers.selectors import away_since
@@ -54,7 +55,9 @@ def node_give_up(call: Call, *, force: bool) -> int:
     with transaction.atomic():
         host_remove(node)
         leave(node, call.now)
+        Node.objects.filter(pk=node.pk).update(removed_at=call.now)
         Onboarding.objects.filter(node=node).delete()
+        kept_drop(node=node)
         node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
     # Only now may backups take the place of its volumes.
     for key in {row.deployment_id for row in left}:

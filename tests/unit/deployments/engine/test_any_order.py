@@ -66,6 +66,7 @@ class AnyOrder(RuleBasedStateMachine):
     """Each input is followed by a pause, in which the sites do what they can."""
 
     world = Network
+    keeps_files = False
     network: Network
     deployment: Orchestrated  # the newest one
 
@@ -359,6 +360,7 @@ class AnyOrder(RuleBasedStateMachine):
                 policy=policy,
                 migrates="migrate" in names,
                 standbys=self.redundancy.get(NODES[name], 0),
+                keeps_files=self.keeps_files,
             )
             # An allocation keeps its hash when it gets another order.
             if not one.gap():
@@ -405,6 +407,24 @@ class AmidMoves(AmidChanges):
         self._each_step(moves.the_source_goes_only_when_the_target_is_up)
 
 
+class AmidEvictions(AmidMoves):
+    """All containers are kept, and their machines are often taken back."""
+
+    keeps_files = True
+
+    def _version(self, *arguments):
+        self.staying |= {"shop"}
+        return super()._version(*arguments)
+
+    @rule(which=WHICH, pause_s=PAUSES)
+    def take_a_machine_back(self, which, pause_s):
+        self.drain_a_node_or_end_its_guest_hours(which, guests=True, pause_s=pause_s)
+
+    @invariant()
+    def the_files_of_evicted_instances_stay(self):
+        self._each_step(rules.check_eviction_keeps_files)
+
+
 def _calm(facts: Facts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
     # A timeout and the longest pause before the next try may outlast QUIET_S.
@@ -438,7 +458,7 @@ def _tell(step: Step) -> None:
         ),
     ],
 )
-@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves])
+@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves, AmidEvictions])
 def test_the_engine_keeps_its_rules_in_any_order(
     machine: type[AnyOrder], count: int, random_seed: int
 ) -> None:

@@ -39,8 +39,6 @@ WRAPPER = f"/{FOLDER}/run"
 GO_FOLDER = 1 << 31
 # The label of a container that further attempts may use, with the fingerprint of what it was created for.
 KEPT = f"{LABEL}.kept"
-# The same without what the node grants. A new container with this fingerprint gets its files.
-KEPT_FILES = f"{LABEL}.kept-files"
 # The executor in the labels of a container that never starts, such as one through which files are copied.
 PASSING = "none"
 

@@ -1,4 +1,4 @@
-"""Carries the files of a kept container into a new one of the same image, which has other GPUs or ports.
+"""Carries the files of a kept container into a new one of the same image, which has other GPUs, ports or secrets.
 
 The new container's own layer becomes what the old one's was. A commit would be quicker. But its image would hold the
 secrets of the environment, add a layer each time, and keep deleted files where no disk limit counts them.
@@ -23,6 +23,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
 from workers.executors.docker.rules.mounts import engine_volumes
+from workers.executors.docker.starting import first_files
 from workers.executors.order import ExecutionRequest
 
 # Kinds in the engine's list of changes.
@@ -53,13 +54,15 @@ class Carrier:
 
     def _copy(self) -> None:
         with self._engine.errors(DOING):
-            if not self._request.workload.read_only:
-                self._copy_layer()
             client = self._engine.client()
             for mount in engine_volumes(self._source):
                 content, _ = client.get_archive(self._source["Id"], f"{mount['Destination']}/.")
                 with closing(content):
                     client.put_archive(self._target, mount["Destination"], self._watched(content))
+            if self._request.workload.read_only:
+                first_files.put_secrets(self._engine, self._request, self._target)
+            else:
+                self._copy_layer()
 
     def _copy_layer(self) -> None:
         client, changes = self._engine.client(), self._changes(self._source["Id"])
@@ -67,17 +70,18 @@ class Carrier:
         topmost = [path for path in deleted if posixpath.dirname(path) not in deleted]
         for path in topmost:
             self._delete(path)
-        # The engine makes the mount points for any archive. Its list then shows them, with links resolved.
-        client.put_archive(self._target, "/", END)
+        client.put_archive(self._target, "/", END)  # the engine makes the mount points for any archive
         made = self._changes(self._target)
         if left := [path for path in topmost if made.get(path) != DELETED]:
             raise ExecutorError(Cause.START_FAILED, f"{DOING}: the engine does not delete {left[0]!r}")
-        mount_points = {path for path, kind in made.items() if kind == ADDED} - {
-            *map(posixpath.dirname, made)
-        }
-        mount_points |= {mount["Destination"] for mount in self._source.get("Mounts") or ()}
+        first_files.put_secrets(self._engine, self._request, self._target)
+        # Mount points and secrets stay as they are now. The engine's list has their paths with links resolved.
+        written = self._changes(self._target)
+        excluded = {path for path, kind in written.items() if kind == ADDED or kind != made.get(path)}
+        excluded -= {posixpath.dirname(path) for path in written}
+        excluded |= {mount["Destination"] for mount in self._source.get("Mounts") or ()}
         # Podman lists a folder as deleted that was made again. The export has what exists.
-        with closing(archive := self._archive(changes.keys() - mount_points)):
+        with closing(archive := self._archive(changes.keys() - excluded)):
             client.put_archive(self._target, "/", archive)
 
     def _changes(self, container: str) -> dict[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 
 from docker.errors import NotFound
@@ -29,6 +30,13 @@ def put(engine: Engine, request: ExecutionRequest, container: str) -> None:
             inside = inside_of(engine, container)
             for _, archive in request.copies:
                 client.put_archive(container, "/", archive(inside))
+
+
+def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> None:
+    """Put only the files with secrets and keys there. The wrapper of the scripts is one, because it has variables."""
+    files = tuple(file for file in request.workload.files if file.path in request.secret_places)
+    copies = tuple((place, archive) for place, archive in request.copies if place in request.secret_places)
+    put(engine, replace(request, workload=replace(request.workload, files=files), copies=copies), container)
 
 
 def inside_of(engine: Engine, container: str) -> Inside:

@@ -1,18 +1,17 @@
 """Starts the next attempt of an allocation in the container of the attempt before, so that its files stay.
 
 The container gets the name of the new execution. Its labels cannot change and its log goes on, so a small file with
-that name says whose it is now and where the new attempt begins. Its GPUs and ports cannot change either: for
-others, `carrying` brings its files into a new container.
+that name says whose it is now and where the new attempt begins. Its GPUs, ports and secrets cannot change either:
+for others, `carrying` brings its files into a new container.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -23,7 +22,7 @@ from node.allowance.rules import DEFAULT_RIGHTS
 from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import KEPT, KEPT_FILES, PASSING, container_name
+from workers.executors.docker.rules.container import KEPT, PASSING, container_name
 from workers.executors.docker.rules.documents import Container, ListedContainer
 from workers.executors.order import ExecutionRequest
 
@@ -33,11 +32,7 @@ EPOCH = datetime.fromtimestamp(0, UTC)
 LAST_LINES = 20
 # The second state is Podman's.
 UNSTARTED = ("created", "initialized")
-# The variables with the public addresses of allocations.
-TOLD = re.compile(r"DMS_\w+_(HOST|PORT_[0-9]+)=")
-CHANGED = (
-    "it has a new container without the files of the one before, because its secrets or settings have changed"
-)
+FILES_LOST = "it has a new container without the files of the one before, which the container engine has lost"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +55,6 @@ class Inherited:
     resumed: Container | None = None
     source: Container | None = None
     lost: bool = False
-
-
-def kept_labels(request: ExecutionRequest, *surroundings: object) -> dict[str, str]:
-    """Return the labels by which a later attempt sees whether it may have the container, or else its files."""
-    own = tuple(entry for entry in request.workload.environment if not TOLD.match(entry))
-    ungranted = replace(request, ports=(), hosts={}, workload=replace(request.workload, environment=own))
-    return {KEPT: fingerprint(request, *surroundings), KEPT_FILES: fingerprint(ungranted)}
 
 
 def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
@@ -131,14 +119,14 @@ class Resumptions:
             labels = document["Config"]["Labels"]
             labels |= {
                 EXECUTION: resumed.execution_id,
-                NOTES: labels.get(NOTES, "").replace(CHANGED, "").strip(),
+                NOTES: labels.get(NOTES, "").replace(FILES_LOST, "").strip(),
             }
             if document["State"].get("StartedAt") == resumed.started_before:
                 document["State"] = {"Status": "created"}
         return document
 
-    def take_over(self, request: ExecutionRequest, labels: Mapping[str, str]) -> Inherited:
-        """Give the execution the container that ran last, or its files, as far as it has these `kept_labels`.
+    def take_over(self, request: ExecutionRequest, digest: str | None) -> Inherited:
+        """Give the execution the container that ran last if `digest` is its fingerprint, and otherwise its files.
 
         Remove the allocation's other containers. One that never started may have only a part of the files.
         """
@@ -147,11 +135,10 @@ class Resumptions:
         ran = [kept for kept in listed if kept["State"] not in UNSTARTED or self.of(kept["Names"][0])]
         last = max(ran, key=lambda kept: int(kept["Labels"][f"{LABEL}.attempt"]), default=None)
         # With a container of its own, a worker before this one came further.
-        if last is None or own in ran or not request.resumes:
+        if last is None or own in ran:
             self._remove_all(listed, but=own)
             return Inherited()
-        same = {label for label in (KEPT, KEPT_FILES) if last["Labels"].get(label) == labels[label]}
-        if not same or last["State"] in ("dead", "removing"):
+        if last["State"] in ("dead", "removing"):
             self._remove_all(listed, but=None)
             return Inherited(lost=True)
         self._remove_all(listed, but=last)
@@ -159,11 +146,18 @@ class Resumptions:
         if last["State"] in ("running", "paused", "stopping"):
             client.stop(last["Id"], timeout=0)  # its attempt was given up while the node was lost
         container = client.inspect_container(last["Id"])
-        if KEPT not in same:
+        if last["Labels"][KEPT] != digest:
             return Inherited(source=container)
         self._rename(container, request.execution_id)
         self._forget(self.execution_id(last["Names"][0], last["Labels"]))
         return Inherited(resumed=container)
+
+    def give_back(self, container: Container) -> None:
+        """Give a resumed container its first name again, so that a new one can have the attempt and its files."""
+        first_name = container_name(self._node_did, container["Config"]["Labels"][EXECUTION])
+        with self._engine.errors("renaming the container"):
+            self._engine.client().rename(container["Id"], first_name)
+        self.drop(container["Name"].lstrip("/"))
 
     def release(self, source: Container) -> None:
         """Remove a container whose successor has started. If that fails, the next attempt does it."""

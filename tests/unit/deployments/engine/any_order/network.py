@@ -30,6 +30,7 @@ def wanted(
     policy: UpdateSpec | None = None,
     migrates: bool = False,
     standbys: int = 0,
+    keeps_files: bool = False,
 ) -> Wanted:
     """Return one allocation of a version. `db` writes to a volume, and `web` depends on it and on `migrate`."""
     needs = {"migrate": ("db",), "web": ("db", "migrate") if migrates else ("db",)}
@@ -49,6 +50,7 @@ def wanted(
         redeploy=redeploy or standbys > 0,
         pinned=pinned and not standbys,
         standbys=standbys,
+        bound_to_machine=keeps_files and not (redeploy or standbys),
     )
 
 

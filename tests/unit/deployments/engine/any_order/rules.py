@@ -62,7 +62,9 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
 
     for one in filter(unchanged, stopped_by(step)):
         assert has_cause(step, one) or not one.current, f"{one.key} has not changed, and is stopped"
-    staying = {one.name for one in expected.primaries.instances if unchanged(one) and not one.retired}
+    staying = {
+        one.name for one in expected.primaries.instances if unchanged(one) and not (one.retired or one.paused)
+    }
     for action in step.plan.actions:
         if isinstance(action, OnAllocations) and not action.standby:
             assert not staying.intersection(action.names), f"{action}: one of them has not changed"
@@ -92,6 +94,18 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
         assert harmed <= {one.key for one in _harmed(reconcile(alone, time_of(step)))}, (
             f"{node} suffers for another"
         )
+
+
+def check_eviction_keeps_files(step):
+    facts = wanted_by(step)
+    if facts.launching or facts.update or (facts.job and facts.job.whole):
+        return
+    retired = {instance.key for instance in step.plan.expected.instances if instance.retired}
+    for instance in facts.current.values():
+        taken_back = instance.machine.reclaimed and instance.key in step.running and not instance.leased
+        evicted = taken_back or instance.paused or instance.cause == Cause.EVICTED
+        if evicted and instance.bound_to_machine and not (instance.retired or facts.outdated(instance)):
+            assert instance.key not in retired, f"{instance.key} loses its files"
 
 
 def steps_are_few(steps: list[Step]) -> None:

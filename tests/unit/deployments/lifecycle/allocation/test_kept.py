@@ -148,10 +148,15 @@ def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, o
     assert files_in_use() == set()
 
 
-def test_a_container_that_has_filled_its_disk_is_not_kept(stopped: Deployment) -> None:
-    assert kept_of([stopped.pk])[stopped.pk]
+def test_container_stays_after_disk_limit_and_starts_only_if_its_files_fit(stopped):
     Allocation.objects.update(reason="disk_limit")
-    assert kept_of([stopped.pk])[stopped.pk] == []
+    assert kept_of([stopped.pk])[stopped.pk]
+    KeptContainer.objects.update(size_bytes=4 * GIB + 1)
+    with pytest.raises(Refusal, match="of files, and may have 4"):
+        deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
+    KeptContainer.objects.update(size_bytes=GIB)
+    deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
+    assert stopped.allocations.get().status == "pending"
 
 
 @pytest.mark.parametrize(

@@ -13,15 +13,19 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import deployment_start
 from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.services.stop import stop_ask
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
+from node.machine.services.drain import drain, undrain
 from node.models import Node, Onboarding, Reservation
 from node.status.metrics import exposition
 from node.workers.services import leave
 from tests.unit.deployments import world
+from tests.unit.deployments.lifecycle.nodes.test_pausing import deploy
 from tests.unit.deployments.updating import played
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -138,3 +142,18 @@ def test_the_metrics_show_a_worker_node_with_its_work_and_its_loss(two: tuple[No
     assert offered - free == pytest.approx(cores)
     assert values['dms_allocations{status="running"}'] == "1.0"
     assert values[f'dms_machine_state{{node="{further.name}",state="node lost"}}'] == "1.0"
+
+
+def test_stopped_project_starts_elsewhere_once_its_machine_is_given_up(two, root):
+    host, further = two
+    drain(host, reason="", actor="", now=timezone.now())
+    deployment = deploy(host)
+    stop_ask(deployment, "enough")
+    played(deployment)
+    undrain(host, actor="")
+    vanish(further)
+    end(host, root, Node=further.name)
+    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    played(deployment)
+    assert [instance.node for instance in deployment.instances.order_by("round")] == [further, host]
+    assert deployment.status == states.RUNNING

@@ -12,7 +12,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
 from deployments.remote.services.parts import parts_due
 from deployments.remote.services.wanted import message_due
-from deployments.services.sleep import sleep_begin
+from deployments.services.sleep import set_off_hours, sleep_begin
 from deployments.services.stop import stop_ask
 from node.models import Peer
 from tests.unit.deployments.needs.test_warnings import decline
@@ -57,3 +57,13 @@ def test_giving_up_a_provider_names_the_work_that_sleeps_there(pair, there):
             site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
         )
     assert "has chosen" in decline(pair.owner, "node/deployment/consent/own", Only=True)
+
+
+def test_provider_keeps_a_job_outside_its_hours(pair, there):
+    Peer.objects.update(version=SLEEP_SINCE)
+    with transaction.atomic():
+        stop_ask(pair, "it is outside its hours")
+        set_off_hours(pair, timezone.now())
+    deployment_advance(pair.pk)
+    pair.refresh_from_db()
+    assert message_due(pair.parts.get(), timezone.now()).payload["Asleep"]

@@ -11,6 +11,7 @@ from django.db.models import QuerySet
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from capabilities.models import Organisation, Team
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.traffic import uses_note
 from deployments.billing.usage.rules import Period
@@ -401,3 +402,11 @@ def test_the_form_writes_the_time_into_the_ensemble_and_finds_it_again(site):
     assert parse(text).required().sleep_after_s == 2_700
     again = in_fields(site.alice, text)
     assert (again.template.name, again.sleep_after) == ("jupyterlab", "45m")
+
+
+def test_owner_needs_no_role_in_the_team_to_wake_their_service(site):
+    row = running(site)
+    row.team = Team.objects.create(name="a", organisation=Organisation.objects.create(name="lab"))
+    row.save()
+    fall_asleep(row)
+    assert woken(row).status == "Running"

@@ -1,0 +1,56 @@
+"""Pauses evicted instances whose files cannot leave their machine. `placing` asks that machine until it takes them.
+
+To all other rules, a paused instance is a stopped one: it keeps its place and its container.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from deployments.engine.facts import Facts
+from deployments.engine.plan import Action, Evict, Retire
+from deployments.engine.rules import wording
+from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.phases import Phase
+from deployments.engine.subjects import Instance
+from deployments.rules.failures import Cause
+
+
+def pause_evicted(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Pause the instances whose machine is taken back, on this site or by their provider."""
+    # An update needs a verdict on its new instances, and they have no files to lose yet.
+    on_trial = {instance.key for instance in facts.on_trial}
+    evicted = grouped(facts.instances, lambda instance: _find_eviction_reason(facts, instance))
+    evicted.pop("", None)
+    for reason, instances in evicted.items():
+        waiting = grouped(
+            instances, lambda instance: instance.bound_to_machine and instance.key not in on_trial
+        )
+        for waits, alike in waiting.items():
+            yield Evict(reason, alike) if waits else Retire(reason, alike)
+
+
+def _find_eviction_reason(facts: Facts, instance: Instance) -> str:
+    if instance.phase is Phase.ENDED:
+        # Other work may take the capacity between a provider's bid and the start.
+        lost_its_turn = instance.evicted and instance.cause == Cause.REFUSED
+        if lost_its_turn or instance.cause == Cause.EVICTED:
+            return instance.detail or wording.reclaimed(instance.machine)
+    if instance.can_pause and instance.machine.reclaimed and not facts.launching:
+        return wording.reclaimed(instance.machine)
+    return ""
+
+
+def retire_stranded(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire the paused instances that can never continue, so that they get another machine."""
+    stranded = grouped(facts.paused.values(), _find_stranding_reason)
+    stranded.pop("", None)
+    for reason, instances in stranded.items():
+        yield Retire(reason, instances)
+
+
+def _find_stranding_reason(instance: Instance) -> str:
+    if instance.machine.offboarded:
+        return f"{instance.machine.name} is offboarded"
+    return "its contract has ended" if instance.uncovered else ""

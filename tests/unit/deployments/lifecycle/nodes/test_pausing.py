@@ -1,0 +1,178 @@
+"""Evicted work with kept containers waits for its machine, and continues in the same instances."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import allocation_stop_ask, deployment_start
+from deployments.lifecycle.allocation.services.kept import containers_kept
+from deployments.lifecycle.move.services import deployment_move
+from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.sleep.rules import SLEEP_SINCE
+from deployments.remote.services.wanted import message_due
+from deployments.services.stop import stop_ask
+from deployments.waiting import unplaced
+from node.machine.services.drain import drain, undrain
+from node.models import Onboarding, Peer, Reservation
+from node.outside import OUTSIDE
+from tests.unit.deployments import played_site, world
+from tests.unit.deployments.engine.conftest import foreseen
+from tests.unit.deployments.remote.test_changing_parts import release
+from tests.unit.deployments.updating import changed, played, service, tree
+
+__all__ = ["foreseen", "release"]
+pytestmark = pytest.mark.slow
+with_provider = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+@pytest.fixture
+def node(monkeypatch, db):
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    return world.make_node()
+
+
+def make_workspace(version=1):
+    allocation = service(version)
+    allocation["execution"]["keep_container"] = True
+    return allocation
+
+
+def deploy(node, ensemble=None):
+    deployment = world.submit(node, world.make_owner(), ensemble or tree(lab=make_workspace()))
+    played(deployment)
+    return deployment
+
+
+def take_back(node, *, notice=timedelta()):
+    now = timezone.now()
+    drain(node, reason="", actor="", now=now, move=True, until=None if notice is None else now + notice)
+    node.refresh_from_db()
+    notices_give(node, now)
+
+
+def ask_again(deployment):
+    """Let the pause between two bidding rounds pass."""
+    deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
+    played(deployment)
+
+
+def list_states(deployment):
+    return [instance.standing for instance in deployment.instances.order_by("name", "round")]
+
+
+@pytest.fixture
+def paused(node):
+    deployment = deploy(node)
+    take_back(node)
+    played(deployment)
+    return deployment
+
+
+def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node):
+    deployment = deploy(node, tree(lab=make_workspace(), sidecar=service()))
+    world.make_node()
+    take_back(node, notice=timedelta(hours=1))
+    played(deployment)
+    assert list_states(deployment) == ["running", "running"]
+
+    take_back(node)
+    played(deployment)
+    assert (deployment.status, list_states(deployment)) == ("Updating", ["paused", "paused"])
+    assert "waits for its machine" in deployment.reason
+    assert deployment.events.filter(text__contains="keeps the containers' files").count() == 1
+    assert (containers_kept().count(), Reservation.objects.count(), len(list(unplaced()))) == (1, 0, 2)
+
+    undrain(node, actor="")
+    ask_again(deployment)
+    assert (deployment.status, list_states(deployment)) == ("Running", ["running", "running"])
+
+
+def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
+    undrain(node, actor="")
+    own = deploy(node, tree(game=service(cores=2)))
+    ask_again(paused)
+    assert list_states(paused) == ["paused"]
+    stop_ask(own, "done")
+    played(own)
+    ask_again(paused)
+    assert list_states(paused) == ["running"]
+
+
+def test_paused_work_does_not_hold_up_what_may_leave(node):
+    ensemble = tree(lab=make_workspace(), web=make_workspace())
+    ensemble["nodes"] = {
+        "a": {"allocations": ["lab"]},
+        "b": {"allocations": ["web"], "failure_recovery": "redeploy"},
+    }
+    deployment = deploy(node, ensemble)
+    take_back(node)
+    played(deployment)
+    world.make_node()
+    for _ in range(3):
+        ask_again(deployment)
+    assert list_states(deployment) == ["paused", "terminated", "running"]
+    assert deployment.events.get(text__contains="do not follow").text.startswith("b.web:")
+
+
+@pytest.mark.parametrize("cause", ["move", "offboard"])
+def test_paused_work_leaves_when_a_person_gives_up_its_files(node, paused, cause):
+    other = world.make_node()
+    if cause == "move":
+        deployment_move(paused, paused.owner, "", (), now=timezone.now(), deadline_s=None)
+    else:
+        Onboarding.objects.filter(node=node).delete()
+    ask_again(paused)
+    assert (paused.status, paused.allocations.get().node) == ("Running", other)
+    assert paused.events.filter(text__contains="do not follow").exists()
+
+
+def test_operator_can_move_services_with_a_drain(node):
+    deployment = deploy(node)
+    other = world.make_node()
+    take_back(node, notice=None)
+    played(deployment)
+    assert deployment.allocations.get().node == other
+
+
+def test_version_without_a_place_does_not_cost_the_files(node, paused):
+    changed(paused, tree(lab=make_workspace(2)))
+    for _ in range(3):
+        ask_again(paused)
+    assert (paused.update, list_states(paused)) == (None, ["paused"])
+
+
+@pytest.mark.parametrize("whole", [True, False])
+def test_stop_ends_the_wait(node, paused, whole):
+    if whole:
+        stop_ask(paused, "enough")
+    else:
+        allocation_stop_ask(paused.allocations.get(), actor="", name="alice")
+    undrain(node, actor="")
+    ask_again(paused)
+    assert (paused.status, list_states(paused)) == ("Completed", ["terminated"])
+    deployment_start(paused.pk, actor="", name="alice", now=timezone.now())
+    played(paused)
+    assert list_states(paused) == ["running"]
+
+
+@with_provider
+def test_job_that_a_provider_gives_back_continues_there(here, there):
+    Peer.objects.update(version=SLEEP_SINCE)
+    deployment = played_site.running(here, there, allocations=tree(one=make_workspace())["allocations"])
+    played_site.steps(deployment)
+    there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
+    played_site.reports(there, deployment)
+    deployment_advance(deployment.pk)
+    assert list_states(deployment) == ["paused"]
+    assert message_due(deployment.parts.get(), timezone.now()).payload["Asleep"]
+
+    played_site.steps(deployment)
+    there.status, there.states, there.lapsed = "Running", {"one": "running"}, False
+    deployment_advance(deployment.pk)
+    played_site.bids_in(deployment)
+    played_site.steps(deployment)
+    assert list_states(deployment) == ["running"]
