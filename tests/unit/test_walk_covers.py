@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.actors.registry import REGISTRY
-from tests.e2e.walk.steps import STEPS
+from tests.e2e.walk.test_walk import STEPS
 
 # The paths begin below /dms.
 LEFT_OUT = {
@@ -21,7 +21,7 @@ LEFT_OUT = {
         storage/move
     """,
     "It changes which sites and nodes there are, or what they offer. The walk has two fixed ones.": """
-        firewall/accept firewall/set node/drain node/onboarding/lending/pause node/onboarding/offboard
+        firewall/accept firewall/set node/onboarding/lending/pause node/onboarding/offboard
         node/onboarding/onboard node/peers/accept node/peers/block node/peers/connect node/peers/end node/peers/invite
         node/peers/invite/end node/peers/join node/peers/unblock node/preferences/set node/workers/end
         node/workers/invite node/workers/redeem node/hosts/lead
@@ -55,7 +55,7 @@ LEFT_OUT = {
         node/deployment/open/token/new node/deployment/open/token/revoke node/deployment/publish
     """,
     "It concerns secrets, images or templates, which the model does not have.": """
-        node/deployment/secret/delete node/deployment/secret/set node/image/delete node/image/pull node/template/add
+        node/deployment/secret/delete node/image/delete node/image/pull node/template/add
         node/template/remove node/vm/image/add node/vm/image/delete
     """,
     "Only volumes of an earlier release need it.": "node/volume/assign",

@@ -42,6 +42,7 @@ class Version:
     shared: bool = False
     peer: str = ""
     sleeps: bool = False
+    has_secret: bool = False
 
 
 @dataclass
@@ -52,6 +53,7 @@ class Project:
     running: bool = False
     history: dict[int, Version] = field(default_factory=dict)
     shares: dict[str, str] = field(default_factory=dict)  # the level of each person or team
+    container_rows: set[str] = field(default_factory=set)  # written outside of volumes
 
 
 @dataclass

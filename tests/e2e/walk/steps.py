@@ -88,6 +88,8 @@ def write_compose(walker: Walker, owner: Person, version: Version) -> Version:
         "environment": {"MARK": str(version.mark)},
         "volumes": ["data:/data", "./folder:/folder"],
     }
+    if version.has_secret:
+        service["environment"]["KEY"] = "${secret:KEY}"
     if version.peer:
         # Without `node`, the service gets an ensemble node of its own.
         service["x-dms"] = {"peer": walker.sites.peers[version.peer]} | (
@@ -111,6 +113,8 @@ def bring_up(walker: Walker, who: Person, owner: Person, version: Version, *word
     """Type a command after which the project runs in this version; return what it has said if it is done."""
     allowed = who.may("manage", owner)
     answer = walker.type(who, *words, allowed=allowed, folder=owner.name)
+    if allowed and owner.project and {"start", "restart"}.isdisjoint(words):
+        owner.project.container_rows.clear()
     if allowed:
         walker.follow(owner, version)
     if answer.done:
@@ -226,7 +230,10 @@ def move(walker: Walker, owner: Person) -> None:
     who, target = walker.somebody(owner), OTHER[owner.project.node]
     if not walker.type(who, "move", project_of(owner), "--to", target, allowed=who.oversees(owner)).done:
         return
+    # The next row may reach either container.
+    owner.project.container_rows.clear()
     walker.append(owner, owner)
+    owner.project.container_rows.clear()
     perhaps_disturb(walker)
     walker.follow(owner)
     ended = walker.sites.ask(owner.name, DEPLOYMENT + "info/move", ID=owner.project.key)

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.walk import namesakes
+from tests.e2e.walk import namesakes, pauses
+from tests.e2e.walk.model import PROVIDER
 from tests.e2e.walk.sites import two_sites
-from tests.e2e.walk.steps import STEPS, Step
+from tests.e2e.walk.steps import STEPS, Step, deploy, move
 from tests.e2e.walk.walker import Walker
 from tests.support.examples import is_soak, search_length, search_seed
 
@@ -62,3 +63,20 @@ def test_a_job_reads_only_data_of_the_owner_that_was_meant(tmp_path: Path) -> No
         for take in (namesakes.schedule_with_equal_dataset_names, namesakes.chain_with_equal_job_names):
             take(walker, walker.people[0])
             walker.check()
+
+
+def test_container_keeps_its_files_on_both_sites(tmp_path):
+    with two_sites(tmp_path) as sites:
+        walker = Walker(sites, 0)
+        walker.sometimes = lambda share: False
+        owner = walker.people[0]
+        for take in (
+            deploy,
+            pauses.drain_for_a_while,
+            pauses.change_a_secret,
+            move,
+            pauses.drain_for_a_while,
+        ):
+            take(walker, owner)
+            walker.check()
+        assert owner.project.node == PROVIDER

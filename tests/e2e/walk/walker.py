@@ -1,6 +1,7 @@
 """Holds the model against the sites. These are its three rules:
 
 1. An acknowledged row is there, unless somebody with the right has used a verb that deletes or replaces its volume.
+   The same holds for a row in the service's container, which a new version or a move replaces.
 2. Nobody reads, changes or runs anything without a present right.
 3. Every accepted request ends, as done or with a reason, and "done" is true.
 """
@@ -42,7 +43,8 @@ class Walker:
     def append(self, who: Person, owner: Person) -> Answer:
         """Have the project's service append the next row to its volumes, and print its mark."""
         row, allowed = str(next(self.numbers)), who.may("use", owner)
-        script = "".join(f"echo {row} >> {path} && " for path in PATHS.values()) + "sync && echo $MARK"
+        script = "".join(f"echo {row} >> {path} && " for path in PATHS.values())
+        script += f"echo {row} >> /kept && cat /kept >&2 && sync && echo $MARK"
         answer = self.type(
             who, "exec", f"{owner.name}/{PROJECT}", "db", "--", "sh", "-c", script, allowed=allowed
         )
@@ -51,6 +53,10 @@ class Walker:
                 volume.rows |= {row}
             else:
                 volume.unsure |= {row}
+        if answer.done and owner.project.version.copies == 1:
+            lost = owner.project.container_rows - set(answer.said.split())
+            assert not lost, f"rule 1: the container of {owner.name} has lost the rows {lost}"
+            owner.project.container_rows.add(row)
         return answer
 
     def mounted(self, owner: Person, name: str, node: str, *, chosen: bool = False) -> Volume:
