@@ -121,7 +121,7 @@ class Command:
 
     @property
     def ssh(self) -> SshCommand | None:
-        """What an ssh client has asked for; None for any other command."""
+        """The request of an ssh client; None for any other command."""
         return SshCommand.parse(self.argv)
 
 

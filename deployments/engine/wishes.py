@@ -220,7 +220,7 @@ def deployment_start(
             refuse_second_writer(owner, deployment.name, ensemble, but=[pk, *waiting])
         rows = list(deployment.allocations.select_related("node"))
         if deployment.paused and deployment.stopping and not chosen:
-            # What somebody had stopped before stays so.
+            # Allocations that somebody had stopped before stay stopped.
             causes = {ASLEEP} if deployment.sleeping else {ASLEEP, SHUT_DOWN, deployment.failure[:120]}
             rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why in causes]
             rows = rows if changed else _without_failed_tasks(rows)

@@ -1,1 +1,1 @@
-"""What paused, scheduled and waiting work needs, and the warnings of commands that take it away."""
+"""The needs of paused, scheduled and waiting work, and the warnings of commands that take them away."""

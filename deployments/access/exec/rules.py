@@ -27,7 +27,7 @@ LOGIN = (
 
 @dataclass(frozen=True, slots=True)
 class SshCommand:
-    """What an ssh client asks for. Without a `line`, that is a login shell."""
+    """The request of an ssh client. Without a `line`, that is a login shell."""
 
     line: str | None = None
     agent_socket: str = ""

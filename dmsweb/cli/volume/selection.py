@@ -1,4 +1,4 @@
-"""What `volume sync` leaves behind, and the links that lead nowhere without it."""
+"""The files that `volume sync` leaves behind, and the links that lead nowhere without them."""
 
 from __future__ import annotations
 

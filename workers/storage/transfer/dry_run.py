@@ -12,7 +12,7 @@ from workers.storage.transfer.sync import LocalEnd, Sync
 
 
 class Change(NamedTuple):
-    """What a sync would do to a path."""
+    """The change that a sync would make to a path."""
 
     action: Literal["create", "update", "delete"]
     path: str

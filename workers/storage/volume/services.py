@@ -126,7 +126,7 @@ class Sizes:
                 raise VolumeBusy(f"the volume {name_parts(row.name)[0]} is copied")
             if not mount.read_only:
                 if not row.charges and row.pk in find_unmeasured_volumes():
-                    # What an upload has written so far is not the allocation's growth.
+                    # The bytes that an upload has written so far are not the allocation's growth.
                     Volume.objects.filter(pk=row.pk).update(measured_at=None)
                     row.measured_at = None
                 if (row.measured_at is None or mount.new) and row.pk not in self._slow:
