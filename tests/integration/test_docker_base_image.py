@@ -16,6 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker import launch
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images import base_files, pull
@@ -137,3 +138,11 @@ def test_an_image_of_the_machines_programs_is_built_at_its_first_use(
         container.remove(force=True)
     assert image.missing_packages() == []
     assert ProgramImage(reserved, {"no-such-program": "its-package"}).missing_packages() == ["its-package"]
+
+
+def test_outdated_image_of_fill_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):
+    monkeypatch.setattr(launch, "FETCH", reserved)
+    repository, _, tag = reserved.rpartition(":")
+    docker_client.api.import_image_from_data(base_files.Layer().tar(), repository=repository, tag=tag)
+    _, log = rig.run(params={"image": reserved, "cmd": ["echo", "current"]})
+    assert log == "current\n"

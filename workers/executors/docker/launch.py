@@ -13,6 +13,7 @@ from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
+from deployments.storage.image.rules import FETCH
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
 from node.machine.rules.instances import public_id
@@ -102,6 +103,8 @@ class Launch:
 
     def run(self) -> None:
         """Create and start the container, or adopt it. ExecutorError with a named cause when that fails."""
+        if self._request.workload.image == FETCH:
+            self._obtain_image()  # the engine's copy may have the program of an earlier release
         try:
             self._run()
         except LeftOverError:
