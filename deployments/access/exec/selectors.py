@@ -1,8 +1,13 @@
-"""Finds out why the allocation of a session has ended."""
+"""Reads sessions: which still run a command, and why the allocation of one has ended."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import SshCommand
 from deployments.models import Allocation, ExecSession
 from deployments.rules.events import EventKind
 
@@ -40,3 +45,18 @@ def find_stop_reason(session: ExecSession) -> str:
     if allocation.restarting or not same_attempt:
         return f"it restarts ({allocation.desired_why})" if allocation.desired_why else "it restarts"
     return allocation.why if allocation.reason else deployment.failure
+
+
+def find_deployments_with_ssh_commands(deployment_ids: Collection[str], now: datetime) -> set[str]:
+    """Return the deployments in which a connected client waits for `ssh HOST COMMAND`, without a terminal."""
+    sessions = ExecSession.objects.filter(
+        ended_at=None,
+        seen_at__gt=now - timedelta(seconds=NUMBERS.exec_lost_s),
+        tty=False,
+        allocation__deployment__in=deployment_ids,
+    )
+    return {
+        deployment_id
+        for deployment_id, argv in sessions.values_list("allocation__deployment", "command")
+        if (command := SshCommand.parse(argv)) and command.line is not None
+    }

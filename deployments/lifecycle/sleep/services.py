@@ -11,6 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.selectors import find_deployments_with_ssh_commands
 from deployments.access.open.rules import WAKING
 from deployments.access.open.traffic import last_uses
 from deployments.access.sharing.teams import require_start_permission
@@ -52,6 +53,7 @@ def idle_among(
         )
     }
     used |= {key for key, at in last_uses(sleepers).items() if at > _idle_since(sleepers[key])}
+    used |= find_deployments_with_ssh_commands(sleepers, now)
     if used:
         Deployment.objects.filter(pk__in=used).update(used_at=now)
     unused = (row for key, row in sleepers.items() if key not in used)

@@ -13,6 +13,7 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Team
 from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import SshCommand
 from deployments.access.open.traffic import uses_note
 from deployments.billing.usage.rules import Period
 from deployments.billing.usage.selectors import freed_by_sleep
@@ -28,7 +29,7 @@ from deployments.lifecycle.sleep.rules import Activity, is_busy
 from deployments.lifecycle.sleep.selectors import activities_of, progress_of
 from deployments.lifecycle.sleep.services import deployment_wake
 from deployments.messages import After
-from deployments.models import AllocationSample, Schedule, Sleep
+from deployments.models import AllocationSample, ExecSession, Schedule, Sleep
 from deployments.pages.form.draft import begun, in_fields
 from deployments.pages.listing import listing
 from deployments.removal import deployments_forget
@@ -410,3 +411,20 @@ def test_owner_needs_no_role_in_the_team_to_wake_their_service(site):
     row.save()
     fall_asleep(row)
     assert woken(row).status == "Running"
+
+
+@pytest.mark.parametrize(("tty", "status"), [(False, "Running"), (True, "Completed")])
+def test_quiet_ssh_command_keeps_it_awake_unless_it_has_a_terminal(site, tty, status):
+    row = running(site)
+    later = timezone.now() + timedelta(hours=2)
+    ExecSession.objects.create(
+        allocation=row.allocations.get(),
+        owner=site.alice,
+        command=SshCommand("sleep 9999").argv,
+        tty=tty,
+        expires_at=later,
+        seen_at=later,
+    )
+    for minutes in (25, 60):
+        look(row, minutes)
+    assert row.status == status
