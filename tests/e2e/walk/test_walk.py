@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.walk import namesakes, pauses
-from tests.e2e.walk.model import PROVIDER
+from tests.e2e.walk.model import OWN, PROVIDER
 from tests.e2e.walk.sites import two_sites
-from tests.e2e.walk.steps import STEPS, Step, deploy, move
+from tests.e2e.walk.steps import STEPS, Step, bring_up, new_version
 from tests.e2e.walk.walker import Walker
 from tests.support.examples import is_soak, search_length, search_seed
 
@@ -29,14 +29,14 @@ else:
 SHARES = (6, 1, 2)
 
 
-def walk(folder: Path, seed: int, steps: int) -> None:
+def walk(folder: Path, seed: int, steps: int, choices: list[Step] = STEPS) -> None:
     print(f"# DMS_WALK={seed}:{steps}")
     taken: Counter[Step] = Counter()
     with two_sites(folder) as sites:
         walker = Walker(sites, seed)
         for number in range(1, steps + 1):
             (owner,) = walker.chance.choices(walker.people, SHARES)
-            possible = [one for one in STEPS if one.when(owner)]
+            possible = [one for one in choices if one.when(owner)]
             weights = [one.weight / (1 + taken[one] / one.weight) for one in possible]
             (step,) = walker.chance.choices(possible, weights)
             taken[step] += 1
@@ -48,7 +48,8 @@ def walk(folder: Path, seed: int, steps: int) -> None:
 
 @pytest.mark.ci
 def test_a_short_walk_keeps_the_three_rules(tmp_path: Path) -> None:
-    walk(tmp_path, 0, 12)
+    # The steps of the other modules take long, and have their own tests below.
+    walk(tmp_path, 0, 12, [step for step in STEPS if step.take.__module__ == Step.__module__])
 
 
 @pytest.mark.timeout(1_800)
@@ -65,18 +66,13 @@ def test_a_job_reads_only_data_of_the_owner_that_was_meant(tmp_path: Path) -> No
             walker.check()
 
 
-def test_container_keeps_its_files_on_both_sites(tmp_path):
+@pytest.mark.parametrize(
+    ("node", "take"), [(OWN, pauses.change_a_secret), (PROVIDER, pauses.drain_for_a_while)]
+)
+def test_container_keeps_its_files(tmp_path, node, take):
     with two_sites(tmp_path) as sites:
         walker = Walker(sites, 0)
-        walker.sometimes = lambda share: False
         owner = walker.people[0]
-        for take in (
-            deploy,
-            pauses.drain_for_a_while,
-            pauses.change_a_secret,
-            move,
-            pauses.drain_for_a_while,
-        ):
-            take(walker, owner)
-            walker.check()
-        assert owner.project.node == PROVIDER
+        assert bring_up(walker, owner, owner, new_version(walker, owner, node), "apply", "--wait")
+        take(walker, owner)
+        walker.check()

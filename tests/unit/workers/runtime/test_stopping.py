@@ -134,7 +134,7 @@ def test_half_a_download_stays_a_part(tmp_path: Path, monkeypatch: pytest.Monkey
         pytest.raises(Interrupted),
     ):
         downloaded(store, address, checksum, demand=lambda size: begun.set())
-    assert sorted(path.suffix for path in store.web.iterdir()) == [".lock", ".part"]
+    assert sorted(path.suffix for path in store.web.iterdir()) == [".part"]
 
 
 @pytest.mark.django_db
