@@ -110,14 +110,7 @@ def list_pending_work() -> list[Planned]:
         if (isinstance(work.by, Schedule) and work.by.service_id is None)
         or (isinstance(work.by, Array) and not work.by.stopping)
     ]
-    evicted = Allocation.objects.filter(
-        deployment__status=states.UPDATING,
-        current=True,
-        desired=states.Desired.RUN,
-        status__in=states.ALLOCATION_TERMINAL,
-    ).exclude(status=Allocation.Status.COMPLETED)
     waiting = {allocation.deployment_id for allocation in unplaced()}
-    waiting.update(evicted.values_list("deployment", flat=True))
     deployments = Deployment.objects.filter(PAUSED | Q(pk__in=waiting), delete_wanted=False)
     deployments = (
         deployments.exclude(series__startswith=OF_ARRAY).select_related("owner").order_by("created_at")

@@ -316,6 +316,8 @@ class Allocation(Recorded):
     @property
     def startable(self) -> bool:
         """Whether `start` has something to do: it has ended, or somebody has asked for that."""
+        if self.paused:
+            return False  # it starts as soon as its machine takes it
         return self.status in ALLOCATION_TERMINAL or self.desired == Desired.STOP
 
     @property

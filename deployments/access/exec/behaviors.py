@@ -112,7 +112,7 @@ def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str)
     ):
         raise Refusal(
             "allocation_not_running",
-            f"allocation {allocation} is {allocation.status}: a command needs a running allocation",
+            f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
             status=409,
             hint=f"{DMS} show tells why it does not run, and {DMS} logs shows its log",
         )

@@ -12,7 +12,7 @@ from deployments.engine.rules import earlier_releases, together
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Machine
-from deployments.rules.reasons import queued_for, sentence
+from deployments.rules.reasons import Line, queued_for, sentence
 from deployments.rules.states import Desired, Status
 from node.pages.rules.formats import count
 
@@ -40,10 +40,15 @@ def place(facts: Facts, now: datetime) -> Iterator[Action]:
         case Unplaced() if facts.launching:
             yield from _wait(facts, facts.bidding, now)
         case Unplaced(nodes, lines):
-            why = sentence(lines[0]) if lines else "no node bid"
-            paused = {instance.node for instance in facts.returning.values()}
-            state = "is paused, and waits for its machine" if paused >= set(nodes) else "cannot be placed now"
-            yield Explain(f"{', '.join(nodes)} {state}: {why}", lines)
+            yield Explain(_describe_unplaced(facts, nodes, lines), lines)
+
+
+def _describe_unplaced(facts: Facts, nodes: Sequence[str], lines: Sequence[Line]) -> str:
+    if paused := [name for name, instance in facts.returning.items() if instance.node in nodes]:
+        why = lines[0]["message"] if lines else "it does not bid"
+        return f"{', '.join(paused)} is paused, and waits for its machine: {why}"
+    why = sentence(lines[0]) if lines else "no node bid"
+    return f"{', '.join(nodes)} cannot be placed now: {why}"
 
 
 def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:

@@ -76,7 +76,7 @@ def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
                 TOO_LARGE,
                 f"the container of {instance} has {show_bytes(size)} of files, and may have {show_bytes(limit)}",
                 status=409,
-                hint=f"save what you need with {DMS} cp; {DMS} deploy --replace then starts without them",
+                hint=f"`docker cp` on {instance.node.name} saves them; {DMS} deploy --replace starts without them",
             )
 
 
