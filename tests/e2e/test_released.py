@@ -10,6 +10,7 @@ import subprocess
 
 import pytest
 
+from tests.support.home import ROOT_VARIABLE
 from tests.support.releases import V0_3, V0_4, kit_of
 from tests.support.require import ROOT, require
 
@@ -40,6 +41,8 @@ def check(release: str, *parts: str) -> None:
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("DMS_", "DATABASE_"))
     }
+    # After Ctrl-C, the run finds the check's sites by this variable.
+    environment[ROOT_VARIABLE] = os.environ[ROOT_VARIABLE]
     done = subprocess.run(
         [kit_of(release) / "check", ROOT, *parts],
         env=environment | {"DMS_FIREWALL": "off"},
