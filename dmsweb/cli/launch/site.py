@@ -244,10 +244,13 @@ def _hosts_of_site(session: Session) -> list[Check]:
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
 def doctor(session: Session) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
+    from dmsweb.launch.doctor import trial  # it loads the executor, which the other commands do not need
+
     overrides = {check.name: check for check in run_checks({"sandbox": lambda: _sandbox_of_site(session)})}
     checks = [overrides.get(check.name, check) for check in examine(session.home)]
     checks += run_checks(
         {
+            trial.NAME: lambda: trial.check_container(session.home),
             firewall.NAME: lambda: _firewall_of_site(session),
             backups.NAME: lambda: _backups_of_site(session),
             "hosts": lambda: _hosts_of_site(session),

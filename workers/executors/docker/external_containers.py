@@ -9,7 +9,7 @@ from docker.errors import NotFound
 
 from capabilities.rules.numbers import NUMBERS
 from workers.executors import usage
-from workers.executors.base import LABEL, Cause, ExternalContainer
+from workers.executors.base import DOCTOR_NODE, LABEL, Cause, ExternalContainer
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import BUILDS
 from workers.executors.docker.rules.documents import Container, HostConfig, ListedContainer
@@ -79,9 +79,9 @@ class ExternalContainers:
 
 
 def _is_external(item: ListedContainer, node_did: str) -> bool:
-    """Say whether the node has not started the container, and builds no image in it."""
+    """Say whether the container belongs neither to the node, nor to a build, nor to `doctor`."""
     builds = any(name.endswith(BUILDS) and name.startswith("/dms-") for name in item.get("Names") or ())
-    return (item.get("Labels") or {}).get(f"{LABEL}.node") != node_did and not builds
+    return (item.get("Labels") or {}).get(f"{LABEL}.node") not in (node_did, DOCTOR_NODE) and not builds
 
 
 def _centicores(host: HostConfig) -> int | None:

@@ -1,0 +1,63 @@
+"""`doctor` starts a real container, and leaves nothing behind."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from dmsweb.home import Home
+from dmsweb.launch.doctor.trial import TrialError, run_trial_container
+from tests.integration.docker_rig import wait_for
+from tests.support.require import ROOT
+
+
+def list_trials(client, home):
+    listed = client.api.containers(all=True, filters={"label": "dms.node=doctor"})
+    return [container for container in listed if str(home.root) in json.dumps(container["Mounts"])]
+
+
+@pytest.fixture
+def home(docker_client, tmp_path):
+    home = Home(tmp_path / "home")
+    home.create()
+    home.path("run", "base-image.lock").touch()
+    before = set(home.root.rglob("*"))
+    yield home
+    assert set(home.root.rglob("*")) == before
+    assert list_trials(docker_client, home) == []
+
+
+def test_trial_has_a_guests_restrictions_and_nodes_ignore_it(home, rig, docker_client):
+    script = "touch /data/up; until [ -e /data/go ]; do sleep 0.1; done; grep NoNewPrivs /proc/self/status"
+    with ThreadPoolExecutor() as pool:
+        output = pool.submit(run_trial_container, home, script)
+        [marker] = wait_for(lambda: list(home.root.rglob("up")), "the file in the volume")
+        [container] = list_trials(docker_client, home)
+        external = [other.container_id for other in rig.docker.external_containers(rig.node)]
+        executions = rig.docker.executions(rig.node)
+        marker.with_name("go").touch()
+    assert output.result().split() == ["NoNewPrivs:", "1"]
+    assert container["Id"] not in external
+    assert executions == []
+
+
+def test_failed_script_gives_its_reason(home):
+    with pytest.raises(TrialError, match="code 3: no such card"):
+        run_trial_container(home, "echo no such card >&2; exit 3")
+
+
+def test_hanging_script_is_ended(home):
+    with pytest.raises(TrialError, match="did not end"):
+        run_trial_container(home, "sleep 100", timeout_s=0)
+
+
+def test_command_runs_the_trial_without_creating_a_home(docker_client, tmp_path):
+    command = [sys.executable, "-m", "dmsweb.cli", "doctor", "--json", "--home", str(tmp_path / "none")]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    checks = {check["name"]: check for check in json.loads(result.stdout)["checks"]}
+    assert checks["container"]["ok"], checks["container"]
+    assert list(tmp_path.iterdir()) == []
