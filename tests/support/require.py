@@ -237,6 +237,7 @@ def _never(why: str) -> Callable[[], str]:
 
 CHECKS: dict[str, Callable[[], str]] = {
     "docker": _docker,
+    "docker_client": _program("docker", package="docker.io"),
     "docker_28": _newer_engine("docker-28"),
     "podman": _newer_engine("podman"),
     "postgres": _postgres,

@@ -40,6 +40,14 @@ class Inside:
     read: Callable[[str], Iterator[bytes] | None]
 
 
+@dataclass(frozen=True, slots=True)
+class ProxyGrant:
+    """Whether work gets the credentials of the machine's proxies, and which hosts it reaches without a proxy."""
+
+    credentials: bool = False
+    direct_hosts: tuple[str, ...] = ()
+
+
 # Returns a volume of the node for each path that an image or an ensemble declares as one.
 Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
 # Yields a tar archive to unpack at `/`.
@@ -138,6 +146,8 @@ class ExecutionRequest(WorkOrder):
     image_id: str = ""
     # Raises ExecutorError unless the node has proved the firewall that this egress needs.
     demand_proof: Callable[[], None] = lambda: None
+    # Called only on a machine with proxies, for work that may use them.
+    get_proxy_grant: Callable[[], ProxyGrant] = ProxyGrant
     # Texts that no stored log of the execution may contain.
     covers: Covers = field(default=Covers(), repr=False)
     # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.

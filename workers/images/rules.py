@@ -34,8 +34,9 @@ _UNAUTHORIZED = re.compile(
 _UNREACHABLE = re.compile(
     r"\b(connection re(fused|set)|no such host|timeout|deadline exceeded|eof|no route to host"
     r"|network is unreachable|temporary failure in name resolution|server gave http response to https client"
-    r"|x509|tls|toomanyrequests|429 too many requests|broken pipe)\b|^5\d\d\b"
+    r"|x509|tls|broken pipe)\b|^5\d\d\b"
 )
+_RATE_LIMITED = re.compile(r"\b(toomanyrequests|429 too many requests)\b")
 _KINDS = (
     (Cause.IMAGE_MISSING, _MISSING),
     (Cause.IMAGE_UNAUTHORIZED, _UNAUTHORIZED),
@@ -47,7 +48,7 @@ _STATUS = {
     401: Cause.IMAGE_UNAUTHORIZED,
     403: Cause.IMAGE_UNAUTHORIZED,
     404: Cause.IMAGE_MISSING,
-} | dict.fromkeys((429, 502, 503, 504), Cause.REGISTRY_UNREACHABLE)
+} | dict.fromkeys((502, 503, 504), Cause.REGISTRY_UNREACHABLE)
 
 
 class Progress:
@@ -108,6 +109,12 @@ def failure(image: str, text: str, login_fault: str = "", status: int = 0) -> Ex
     if FULL in parts[-1]:
         detail = f"image {image} could not be pulled: {text}; {FULL_HINT}"
         return ExecutorError(Cause.START_FAILED, detail)
+    if status == 429 or any(map(_RATE_LIMITED.search, parts)):
+        detail = (
+            f"the registry of {image} limits the rate of pulls: {text}; try later, or raise the limit with a login: "
+            f"{DMS} registry login HOST keeps one for your deployments"
+        )
+        return ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)
     kind = _kind(parts) or _STATUS.get(status)
     if kind is Cause.IMAGE_MISSING:
         return ExecutorError(kind, f"image {image} does not exist: {text}")

@@ -28,6 +28,7 @@ from workers.executors.registry import executors
 from workers.images.cleaning import full_for
 from workers.network.firewall.watch import demand_proof
 from workers.runner.job import Job
+from workers.runner.proxies import get_proxy_grant
 from workers.storage.volume.folders import mounts, owner_folder
 from workers.storage.volume.limits import most_of
 from workers.storage.volume.people import as_person
@@ -56,6 +57,7 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
     return replace(
         ExecutionRequest.of(order),
         demand_proof=partial(demand_proof, allocation.node),
+        get_proxy_grant=partial(get_proxy_grant, allocation, order.network_of),
         ran=partial(image_ran, allocation, order.image),
         too_large=partial(full_for, allocation.node, allocation.owner_id),
         progress=job.say,

@@ -21,7 +21,7 @@ from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
-from dmsweb.launch.doctor import backups, examine, firewall, hosts
+from dmsweb.launch.doctor import backups, examine, firewall, hosts, setups
 from dmsweb.launch.doctor.check import Check, run_checks
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
@@ -250,6 +250,10 @@ def doctor(session: Session) -> None:
     checks = [overrides.get(check.name, check) for check in examine(session.home)]
     checks += run_checks(
         {
+            "snap": setups.check_snap,
+            "rootless": setups.check_rootless,
+            "wsl": lambda: setups.check_wsl(session.home),
+            "ufw": setups.check_ufw,
             trial.NAME: lambda: trial.check_container(session.home),
             firewall.NAME: lambda: _firewall_of_site(session),
             backups.NAME: lambda: _backups_of_site(session),

@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.full_disk import fullest
 from dmsweb.launch.doctor.check import Check
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
 
 COST = "no containers; commands run in the process sandbox only"
-DEFAULT_SOCKET = "/var/run/docker.sock"
+DEFAULT_SOCKET = DOCKER_SOCKET
 TIMEOUT_S = 3.0
 
 
@@ -38,9 +38,33 @@ LIMITS_HINT = (
 
 
 def engine_socket() -> str:
-    """Return the path of the engine's socket: that of DOCKER_HOST, or the default one."""
-    named = urlsplit(os.environ.get("DOCKER_HOST", ""))
-    return named.path if named.scheme == "unix" else DEFAULT_SOCKET
+    """Return the path of the socket that a node would use: that of DOCKER_HOST, or the first that accepts."""
+    if address := os.environ.get("DOCKER_HOST"):
+        named = urlsplit(address)
+        return named.path if named.scheme == "unix" else DEFAULT_SOCKET
+    paths = (DEFAULT_SOCKET, *list_other_sockets(os.environ, os.getuid()))
+    return next(filter(_accepts_connections, paths), DEFAULT_SOCKET)
+
+
+def _accepts_connections(path: str) -> bool:
+    with socket.socket(socket.AF_UNIX) as link:
+        link.settimeout(TIMEOUT_S)
+        try:
+            link.connect(path)
+        except OSError:
+            return False
+    return True
+
+
+def read_traits() -> Traits | None:
+    """Return the traits of the engine; None if none answers on this machine."""
+    if _is_remote():
+        return None
+    path = engine_socket()
+    try:
+        return Traits.of(ask(path, "/version"), ask(path, "/info"))
+    except OSError:
+        return None
 
 
 def engine() -> Check:
@@ -48,16 +72,16 @@ def engine() -> Check:
     named = os.environ.get("DOCKER_HOST")
     if named:
         return _named(named)
+    path = engine_socket()
     try:
-        return _answers(DEFAULT_SOCKET)
+        return _answers(path)
     except FileNotFoundError:
-        return _others()
+        hint = "install Docker Engine (Debian: apt-get install docker.io), or Podman and: systemctl start podman.socket"
+        return Check("docker", False, f"no {DEFAULT_SOCKET}", COST, hint)
     except PermissionError:
         return Check("docker", False, f"you have no access to {DEFAULT_SOCKET}", COST, _group_hint())
     except OSError as error:
-        return Check(
-            "docker", False, f"{DEFAULT_SOCKET}: {_why(error)}", COST, "start it: systemctl start docker"
-        )
+        return Check("docker", False, f"{path}: {_why(error)}", COST, "start it: systemctl start docker")
 
 
 def engine_folder() -> Path | None:
@@ -112,25 +136,6 @@ def _named(address: str) -> Check:
     )
 
 
-def _others() -> Check:
-    """Look for an engine on other sockets, and return a check that names it."""
-    runtime = os.environ.get("XDG_RUNTIME_DIR", f"/run/user/{os.getuid()}")
-    for path in (f"{runtime}/docker.sock", f"{runtime}/podman/podman.sock", "/run/podman/podman.sock"):
-        try:
-            found = _version(path)
-        except OSError:
-            continue
-        return Check(
-            "docker",
-            False,
-            f"{found}, but DOCKER_HOST does not name it",
-            COST,
-            f"export DOCKER_HOST=unix://{path}",
-        )
-    hint = "install Docker Engine (Debian: apt-get install docker.io), or Podman and: systemctl start podman.socket"
-    return Check("docker", False, f"no {DEFAULT_SOCKET}", COST, hint)
-
-
 def _answers(path: str) -> Check:
     return Check("docker", True, _version(path))
 
@@ -156,7 +161,7 @@ def networks() -> Check | None:
         facts, bridge = ask(engine_socket(), "/info"), ask(engine_socket(), "/networks/bridge")
     except OSError:
         return None
-    if "name=rootless" in (facts.get("SecurityOptions") or ()):
+    if Traits.of({}, facts).rootless:
         why = "the engine is rootless"
     elif facts.get("KernelVersion", platform.release()) != platform.release():
         why = "the engine runs in a virtual machine"

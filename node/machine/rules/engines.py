@@ -14,12 +14,19 @@ from pathlib import Path
 from typing import Any, Final
 
 LINKS, SUBPATHS, TAGS, IPV6 = "links", "subpaths", "tags", "ipv6"
+DOCKER_SOCKET: Final = "/var/run/docker.sock"
 NVIDIA_KIND: Final = "nvidia.com/gpu"
 CDI_FOLDERS: Final = (Path("/etc/cdi"), Path("/var/run/cdi"))
 CONTAINERD_SETTINGS: Final = Path("/etc/containerd/config.toml")
 CONTAINERD_ROOT: Final = "/var/lib/containerd"
 # Docker starts a containerd of its own, with its data below Docker's, only where the machine runs none.
 MACHINES_CONTAINERD: Final = "/run/containerd/containerd.sock"
+
+
+def list_other_sockets(environ: Mapping[str, str], uid: int) -> tuple[str, ...]:
+    """Return where a node looks for an engine, best first, if DOCKER_HOST is unset and DOCKER_SOCKET fails."""
+    runtime = environ.get("XDG_RUNTIME_DIR") or f"/run/user/{uid}"
+    return f"{runtime}/docker.sock", "/run/podman/podman.sock", f"{runtime}/podman/podman.sock"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +63,8 @@ class Traits:
     """
 
     podman: bool = False
+    rootless: bool = False
+    selinux: bool = False
     version: str = ""
     containerd_store: bool = False
     root: str = ""
@@ -67,8 +76,11 @@ class Traits:
         """Read the engine's two documents about itself."""
         parts = [str(part.get("Name", "")).lower() for part in version.get("Components") or ()]
         status = [str(row[-1]) for row in info.get("DriverStatus") or ()]
+        security = info.get("SecurityOptions") or ()
         return cls(
             podman=any("podman" in part for part in parts),
+            rootless="name=rootless" in security,
+            selinux="name=selinux" in security,
             version=str(version.get("Version") or ""),
             containerd_store=any(text.startswith("io.containerd.snapshotter") for text in status),
             root=str(info.get("DockerRootDir") or ""),

@@ -29,6 +29,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.rules.documents import Container
+from workers.executors.docker.rules.selinux import UNCONFINED
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import STREAMS, chunks_of, is_in
 from workers.images import base
@@ -92,6 +93,7 @@ class Beside:
         self._engine = engine
         self._closed = threading.Lock()
         source = source or program_text()
+        host["security_opt"] = [*host.get("security_opt", ()), UNCONFINED]
         with engine.errors("preparing to read files"):
             client = engine.client()
             if space_socket and engine.is_local:
@@ -104,6 +106,7 @@ class Beside:
                     stdin_open=True,
                     host_config=client.create_host_config(network_mode="none", **host),
                     user="0:0",
+                    use_config_proxy=False,  # a workload sees this process, and a proxy may have credentials
                     name=f"dms-files-{uuid.uuid4().hex[:12]}",
                 )
                 return str(made["Id"])

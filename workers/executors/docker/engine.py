@@ -23,7 +23,7 @@ from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file
 
 from capabilities.rules.numbers import NUMBERS
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
 from workers.executors.base import Availability, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import PodmanClient
 from workers.executors.docker.rules.limits import lacking
@@ -39,13 +39,7 @@ def candidates(environ: Mapping[str, str], uid: int) -> list[str]:
     host = environ.get("DOCKER_HOST")
     if host:
         return [host]
-    runtime = environ.get("XDG_RUNTIME_DIR") or f"/run/user/{uid}"
-    sockets = (
-        "/var/run/docker.sock",
-        f"{runtime}/docker.sock",
-        "/run/podman/podman.sock",
-        f"{runtime}/podman/podman.sock",
-    )
+    sockets = (DOCKER_SOCKET, *list_other_sockets(environ, uid))
     return [f"unix://{path}" for path in sockets]
 
 
@@ -299,8 +293,7 @@ class Engine:
             facts = client.info()
             self.traits = Traits.of(version, facts)
             self.lacks = lacking(facts)
-            rootless = "name=rootless" in (facts.get("SecurityOptions") or ())
-            self.is_apart = rootless or facts.get("KernelVersion") != platform.release()
+            self.is_apart = self.traits.rootless or facts.get("KernelVersion") != platform.release()
             usual = str(facts.get("DefaultRuntime") or "")
             self.runtimes = tuple(dict.fromkeys([usual, *(facts.get("Runtimes") or ())]))
         self.address = address

@@ -206,6 +206,7 @@ class DockerExecutor(Defaults):
             self._networks,
             self._resumptions,
             request,
+            home=self._home,
             bind_address=self._bind_address,
             image_id=image.get("Id", ""),
             obtain_image=partial(self._images.obtain, request),

@@ -17,6 +17,7 @@ from docker.errors import APIError
 from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.selinux import UNCONFINED
 from workers.images import pull
 from workers.images.base import REFERENCE
 from workers.images.exchange import awaited
@@ -49,7 +50,7 @@ def _run(folder: Path, argv: Sequence[str]) -> str:
     with ENGINE.errors(f"reading {folder}", Cause.ENGINE_UNREACHABLE):
         client = ENGINE.client()
         bind = client.create_host_config(
-            binds={str(folder): {"bind": PLACE, "mode": "rw"}}, network_mode="none"
+            binds={str(folder): {"bind": PLACE, "mode": "rw"}}, network_mode="none", security_opt=[UNCONFINED]
         )
         made = client.create_container(
             REFERENCE,
@@ -57,6 +58,7 @@ def _run(folder: Path, argv: Sequence[str]) -> str:
             command=[],
             host_config=bind,
             user="0:0",
+            use_config_proxy=False,
             name=f"dms-volume-{uuid.uuid4().hex[:12]}",
         )
         try:

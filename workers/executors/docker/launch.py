@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import cast
 
 import psutil
@@ -21,13 +22,21 @@ from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
+from workers.executors.docker.proxies import get_container_proxies
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
+from workers.executors.docker.rules.selinux import relabel_binds
 from workers.executors.docker.starting import connecting, first_files, subpaths, updates, volumes
 from workers.executors.docker.starting.carrying import Carrier
-from workers.executors.docker.starting.resuming import FILES_LOST, Inherited, Resumptions, fingerprint
+from workers.executors.docker.starting.resuming import (
+    FILES_LOST,
+    Inherited,
+    Resumptions,
+    digest_extras,
+    fingerprint,
+)
 from workers.executors.order import ExecutionRequest
 from workers.images.platforms import chosen, inspected
 from workers.network.bridges import Networks
@@ -68,6 +77,7 @@ class Launch:
         resumptions: Resumptions,
         request: ExecutionRequest,
         *,
+        home: Path,
         bind_address: str,
         image_id: str,
         obtain_image: Callable[[], None],
@@ -82,6 +92,7 @@ class Launch:
         self._network_of = request.network_of or request.deployment_id
         self._resumptions = resumptions
         self._request = request
+        self._home = home
         self._bind_address = bind_address
         self._image_id = image_id.removeprefix(
             "sha256:"
@@ -158,8 +169,8 @@ class Launch:
         if not self._request.workload.keep_container or self._request.attempt <= 1:
             return Inherited()
         with self._engine.errors("looking for the container of the attempt before"):
-            digest = None if self._unstartable else self._document()["Labels"][provision.KEPT]
-            inherited = self._resumptions.take_over(self._request, digest)
+            labels = {} if self._unstartable else self._document()["Labels"]
+            inherited = self._resumptions.take_over(self._request, labels)
         self._files_lost |= inherited.lost
         if inherited.source:
             self._request, self._image_id = replace(self._request, image_id=inherited.source["Image"]), ""
@@ -281,12 +292,18 @@ class Launch:
         if of_nvidia or asks:
             searched = self._searched() if of_nvidia and not toolkit else None
             document["Env"] = nvidia.environment(document["Env"], of_nvidia, searched=searched)
+        proxies = [f"{name}={value}" for name, value in get_container_proxies(self._engine, request).items()]
+        document["Env"] += proxies
+        if self._engine.traits.selinux:
+            document["HostConfig"] = relabel_binds(document["HostConfig"], self._list_own_sources())
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
             document["Labels"][provision.KEPT] = fingerprint(
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
+            binds = document["HostConfig"].get("Binds", ())
+            document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds])
         if told := [*notes(lacks), *provision.notes(request, surroundings), *[FILES_LOST] * self._files_lost]:
             document["Labels"][NOTES] = "\n".join(told)
         document = without(document, lacks)
@@ -295,6 +312,14 @@ class Launch:
             document["HostConfig"]["NanoCpus"], self._nano_cpus = updates.STARTING_NANO_CPUS, limit
         self._asked = document
         return document
+
+    def _list_own_sources(self) -> list[str]:
+        """Return the mounted folders and files of the node. No host path may lie inside its home.
+
+        A missing one is left out: the engine would create it for a relabelled bind, instead of refusing the start.
+        """
+        sources = (mount.source for mount in self._request.mounts if mount.source.is_relative_to(self._home))
+        return [str(source) for source in sources if source.is_dir() or source.is_file()]
 
     def _image(self) -> Config:
         """Return the configuration of the image."""

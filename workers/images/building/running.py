@@ -32,6 +32,7 @@ class Command:
     """One RUN. The `stage` of each mount is the id of an image by now.
 
     `secrets` and `variables` reach the command, but no image, and their values do not decide whether it runs again.
+    The same holds for the machine's `proxies`.
     """
 
     words: Sequence[str]
@@ -40,6 +41,7 @@ class Command:
     offline: bool = False
     secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    proxies: Mapping[str, str] = field(default_factory=dict, repr=False)
 
 
 class Run:
@@ -74,18 +76,21 @@ class Run:
         with ExitStack() as stack:
             before = stack.enter_context(self._files.tree(self._image))
             stubs = {place for target in targets for place in missing(before, followed(before, target)[0])}
-            words, extras = self._prepared(stack, bound)
+            words, extras = self._prepared(stack, bound, before)
             done = stack.enter_context(
                 self._bench.ran(self._image, words, extras, offline=self._command.offline)
             )
             image = self._with_volumes(done, before)
         return self._without(image, stubs)
 
-    def _prepared(self, stack: ExitStack, bound: Layer) -> tuple[Sequence[str], Extras]:
+    def _prepared(self, stack: ExitStack, bound: Layer, image_files: Tree) -> tuple[Sequence[str], Extras]:
         """Return the command line, and what its container mounts until the `stack` is closed."""
         command, words = self._command, self._command.words
         hidden = stack.enter_context(self._files.layer())
         variables = dict(command.variables)
+        # Only a shell can read the variables, and a proxy must not break the build of an image without one.
+        if command.proxies and followed(image_files, SHELL[0])[1] is not None:
+            variables |= command.proxies
         for number, mount in enumerate(self._mounts):
             if mount.kind == SECRET and mount.target:
                 hidden.add_file(f"/{number}", command.secrets[mount.name], mount.mode, mount.owner)
@@ -108,7 +113,8 @@ class Run:
         if variables:
             binds.append(_bind(f"{folder}/variables", VARIABLES))
         tmpfs = {one.target: _tmpfs_options(one) for one in self._mounts if one.kind == TMPFS}
-        return words, Extras(binds, tmpfs, list(command.secrets.values()), _growth(list(kept.values())))
+        logins = [address.encode() for address in command.proxies.values() if "@" in address]
+        return words, Extras(binds, tmpfs, [*command.secrets.values(), *logins], _growth(list(kept.values())))
 
     def _caches(self, stack: ExitStack) -> dict[str, Path]:
         """Return the folders of the caches by their keys. All builds take them in one order, so none waits for ever."""

@@ -12,6 +12,7 @@ from typing import Final
 from deployments.spec.ensemble.secrets import build_values
 from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
+from workers.executors.docker.proxies import PROXY_VARIABLES, strip_credentials
 from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.dockerfile import Stage, Step
 from workers.executors.docker.rules.instructions.copies import copy_of
@@ -24,8 +25,6 @@ from workers.images.building.files import Files
 from workers.images.building.running import Command, Run
 from workers.images.building.workbench import Workbench
 
-# Commands get these arguments without an ARG, and the image does not keep them.
-PROXIES: Final = frozenset({"http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"})
 ROOT: Final = frozenset({"", "0", "root", "0:0", "root:root"})
 
 
@@ -62,7 +61,9 @@ class Steps:
     ) -> None:
         self._bench, self._files, self._request, self._obtain = bench, files, request, obtain
         self._build = bench.build
-        self._given = self._build.args
+        # An ARG can bring its value into the image, so it never has the credentials of the machine's proxies.
+        self._given = {name: strip_credentials(value) for name, value in bench.proxies.items()}
+        self._given |= self._build.args
         self._known = rules.platform_arguments("BUILD", machine)
         self._known |= rules.platform_arguments("TARGET", request.workload.platform or machine)
         self._known |= self._given
@@ -194,18 +195,25 @@ class Steps:
                 "the build has not the network of the host", "write `network: host` in its `build`"
             )
         image = self._settled(state)
+        declared = ChainMap(state.arguments, state.environment)
+        proxies = {
+            name: value
+            for name, value in self._bench.proxies.items()
+            if declared.get(name) in (None, self._given[name])
+        }
+        arguments = {name: value for name, value in state.arguments.items() if name not in proxies}
         command = Command(
-            words=rules.command_of(
-                step, self._bench.config(image).get("Shell") or rules.SHELL, state.arguments
-            ),
+            words=rules.command_of(step, self._bench.config(image).get("Shell") or rules.SHELL, arguments),
             mounts=[replace(one, stage=self._image_of(state, step, one.stage)) for one in options.mounts],
             script=rules.script_of(step),
             offline=NO_NETWORK in (options.network, self._build.network),
             secrets=build_values(self._request.workload),
+            proxies=proxies,
+            # Commands get these arguments without an ARG, and the image does not keep them.
             variables={
                 name: value
-                for name, value in self._given.items()
-                if name.lower() in PROXIES and name not in state.environment
+                for name, value in self._build.args.items()
+                if name.lower() in PROXY_VARIABLES and name not in state.environment
             },
         )
         # Somebody who may not use a secret of the site must not get what a command has made with it.

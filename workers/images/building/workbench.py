@@ -31,6 +31,7 @@ from node.workers.stopping import leave_if_stopping
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words
+from workers.executors.docker.proxies import get_build_proxies
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.documents import (
@@ -42,6 +43,7 @@ from workers.executors.docker.rules.documents import (
     omitting,
 )
 from workers.executors.docker.rules.limits import refused, without
+from workers.executors.docker.rules.selinux import relabel_binds
 from workers.executors.order import Context, ExecutionRequest
 from workers.images.building.layer import Layer, enclosed
 from workers.images.building.log import BuildLog
@@ -105,6 +107,7 @@ class Workbench:
         self._request = request
         assert request.workload.build is not None
         self.build = request.workload.build
+        self.proxies = get_build_proxies(engine, request)
         self._context = context
         self._log = log
         self._name = provision.container_name(request.node_did, request.execution_id) + provision.BUILDS
@@ -183,6 +186,9 @@ class Workbench:
         """Run a command in a container of the image, and give the result. Its volumes exist until the block ends."""
         document = self._document(image, command, NO_NETWORK if offline else self._network())
         document["HostConfig"] |= {"Mounts": list(extras.binds), "Tmpfs": dict(extras.tmpfs)}
+        if self._engine.traits.selinux:  # a build mounts only what the node has made for it
+            sources = [bind["Source"] for bind in extras.binds]
+            document["HostConfig"] = relabel_binds(document["HostConfig"], sources)
         container = self._created(document)
         try:
             mounted = self._follow(container, extras).get("Mounts") or ()

@@ -12,7 +12,7 @@ from deployments.spec.formats.entries import PATH_MAX
 from deployments.spec.translate.notes import Notes, Section
 
 _FREE_OPTIONS = frozenset({"rw", "ro", "nocopy", "consistent", "cached", "delegated", "rprivate", ""})
-_UNLABELLED = "the files keep their SELinux labels"
+_UNLABELLED = "host paths keep their SELinux labels, and the node labels its own folders"
 
 
 @dataclass(frozen=True, slots=True)

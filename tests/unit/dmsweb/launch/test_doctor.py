@@ -14,7 +14,7 @@ from typing import ClassVar
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import containers, examine, gpu, host, identity, programs, sandbox
+from dmsweb.launch.doctor import containers, examine, gpu, host, identity, programs, sandbox, setups
 from dmsweb.launch.doctor.check import tried
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
@@ -68,30 +68,64 @@ def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp
     assert "not a valid address" in containers.engine().detail
 
 
-def test_podmans_socket_is_pointed_out(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    (tmp_path / "podman").mkdir()
-    path = tmp_path / "podman" / "podman.sock"
-    with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(str(path))
-        listener.listen()
-
-        def serve() -> None:
-            link, _ = listener.accept()
-            link.recv(1024)
-            link.sendall(
-                b'HTTP/1.0 200 OK\r\n\r\n{"Version": "5.0", "Components": [{"Name": "Podman Engine"}]}'
-            )
-            link.close()
-
-        thread = threading.Thread(target=serve, daemon=True)
+@pytest.fixture
+def engine_facts(request, monkeypatch, tmp_path):
+    """The /info of a simulated engine in the user's runtime folder. The machine has no other engine."""
+    path = tmp_path / getattr(request, "param", "docker.sock")
+    path.parent.mkdir(exist_ok=True)
+    monkeypatch.delenv("DOCKER_HOST", raising=False)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.setattr(containers, "DEFAULT_SOCKET", str(tmp_path / "none.sock"))
+    monkeypatch.setattr(Engine, "facts", {})
+    with UnixStreamServer(str(path), Engine) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
-        monkeypatch.delenv("DOCKER_HOST", raising=False)
-        monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
-        monkeypatch.setattr(containers, "DEFAULT_SOCKET", str(tmp_path / "docker-none.sock"))
-        check = containers.engine()
-        thread.join(5)
-    assert check.detail.startswith("Podman 5.0")
-    assert check.hint == f"export DOCKER_HOST=unix://{path}"
+        yield Engine.facts
+        server.shutdown()
+        thread.join()
+
+
+def write_file(path: Path, text: str = "") -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+@pytest.mark.parametrize("engine_facts", ["docker.sock", "podman/podman.sock"], indirect=True)
+def test_rootless_socket_is_found_as_the_node_finds_it(engine_facts, tmp_path):
+    check = containers.engine()
+    assert check.ok and str(tmp_path) in check.detail
+    assert setups.check_rootless(tmp_path) is None
+    engine_facts["SecurityOptions"] = ["name=rootless"]
+    (tmp_path / "run/systemd/system").mkdir(parents=True)
+    command, _, user = setups.check_rootless(tmp_path).hint.rpartition(" ")
+    assert command == "loginctl enable-linger"
+    write_file(tmp_path / "var/lib/systemd/linger" / user)
+    assert setups.check_rootless(tmp_path).ok
+
+
+def test_snap_is_recognised(engine_facts):
+    assert setups.check_snap() is None
+    engine_facts["DockerRootDir"] = "/var/snap/docker/common/var-lib-docker"
+    assert "apt-get install docker.io" in setups.check_snap().hint
+
+
+def test_ufw_is_a_finding_where_docker_bypasses_it(engine_facts, monkeypatch, tmp_path):
+    monkeypatch.delenv("DMS_PORTS_BIND", raising=False)
+    write_file(tmp_path / "etc/ufw/ufw.conf", "# ENABLED=yes\nENABLED=no\n")
+    assert setups.check_ufw(tmp_path) is None
+    write_file(tmp_path / "etc/ufw/ufw.conf", "ENABLED=yes\n")
+    assert "DMS_PORTS_BIND" in setups.check_ufw(tmp_path).hint
+    monkeypatch.setenv("DMS_PORTS_BIND", "127.0.0.1")
+    assert setups.check_ufw(tmp_path).ok
+
+
+def test_wsl_needs_systemd_and_a_linux_home(tmp_path):
+    assert setups.check_wsl(Home(tmp_path), tmp_path) is None
+    write_file(tmp_path / "proc/sys/kernel/osrelease", "6.6.87.2-microsoft-standard-WSL2\n")
+    assert "systemd=true" in setups.check_wsl(Home(tmp_path), tmp_path).hint
+    (tmp_path / "run/systemd/system").mkdir(parents=True)
+    assert setups.check_wsl(Home(tmp_path), tmp_path).ok
+    assert "DMS_HOME" in setups.check_wsl(Home(Path("/mnt/c/dms")), tmp_path).hint
 
 
 def test_something_else_on_the_socket(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

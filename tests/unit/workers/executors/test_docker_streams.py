@@ -137,6 +137,12 @@ def test_failures_by_name(text: str, cause: Cause) -> None:
     assert error.transient is (cause is Cause.REGISTRY_UNREACHABLE)
 
 
+@pytest.mark.parametrize(("text", "status"), [("toomanyrequests: pull rate limit", 500), ("slow down", 429)])
+def test_rate_limit_suggests_a_login(text: str, status: int) -> None:
+    detail = failure("x:9", text, status=status).detail
+    assert "registry login" in detail and "cannot be reached" not in detail
+
+
 MISLEADING = "127.0.0.1:54012/lab/unauthorized-tool:not-found"
 
 

@@ -39,6 +39,8 @@ WRAPPER = f"/{FOLDER}/run"
 GO_FOLDER = 1 << 31
 # The label of a container that further attempts may use, with the fingerprint of what it was created for.
 KEPT = f"{LABEL}.kept"
+# A digest of its proxies and relabelled binds. Earlier releases had neither, so it is no part of the fingerprint.
+KEPT_EXTRAS = f"{LABEL}.kept-extras"
 # The executor in the labels of a container that never starts, such as one through which files are copied.
 PASSING = "none"
 

@@ -71,6 +71,7 @@ class HostConfig(TypedDict, total=False):
     AutoRemove: bool
     Runtime: str
     Mounts: list[NewMount]
+    Binds: list[str]
     Tmpfs: dict[str, str]
     ReadonlyRootfs: bool
     NetworkMode: str

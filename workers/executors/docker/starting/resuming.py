@@ -22,7 +22,7 @@ from node.allowance.rules import DEFAULT_RIGHTS
 from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import KEPT, PASSING, container_name
+from workers.executors.docker.rules.container import KEPT, KEPT_EXTRAS, PASSING, container_name
 from workers.executors.docker.rules.documents import Container, ListedContainer
 from workers.executors.order import ExecutionRequest
 
@@ -65,6 +65,11 @@ def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
         surroundings += (DEFAULT_RIGHTS,)
     text = json.dumps([given, request.dns_name, mounts, surroundings], sort_keys=True, default=repr)
     return hashlib.sha256(text.encode()).hexdigest()
+
+
+def digest_extras(extras: Sequence[str]) -> str:
+    """Return the value of the label KEPT_EXTRAS."""
+    return hashlib.sha256(json.dumps(sorted(extras)).encode()).hexdigest() if extras else ""
 
 
 class Resumptions:
@@ -125,8 +130,8 @@ class Resumptions:
                 document["State"] = {"Status": "created"}
         return document
 
-    def take_over(self, request: ExecutionRequest, digest: str | None) -> Inherited:
-        """Give the execution the container that ran last if `digest` is its fingerprint, and otherwise its files.
+    def take_over(self, request: ExecutionRequest, labels: Mapping[str, str]) -> Inherited:
+        """Give the execution the container that ran last if it has the digests in `labels`, and otherwise its files.
 
         Remove the allocation's other containers. One that never started may have only a part of the files.
         """
@@ -146,7 +151,7 @@ class Resumptions:
         if last["State"] in ("running", "paused", "stopping"):
             client.stop(last["Id"], timeout=0)  # its attempt was given up while the node was lost
         container = client.inspect_container(last["Id"])
-        if last["Labels"][KEPT] != digest:
+        if any(last["Labels"].get(label, "") != labels.get(label) for label in (KEPT, KEPT_EXTRAS)):
             return Inherited(source=container)
         self._rename(container, request.execution_id)
         self._forget(self.execution_id(last["Names"][0], last["Labels"]))

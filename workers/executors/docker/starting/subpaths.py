@@ -27,6 +27,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.rules.documents import Container, NewContainer, NewMount
 from workers.executors.docker.rules.mounts import SUBPATH, Subpath, subpaths_of
+from workers.executors.docker.rules.selinux import UNCONFINED
 from workers.executors.docker.starting.volumes import passing
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import chunks_of
@@ -121,10 +122,12 @@ def _linked(subpaths: Sequence[Subpath]) -> Iterator[None]:
 
 def _holder(container: Container, subpaths: Sequence[Subpath]) -> NewContainer:
     mounts: list[NewMount] = []
+    binds: list[str] = []
     for number, one in enumerate(subpaths):
         whole: NewMount = {"Type": "bind", "Source": str(one.volume), "Target": f"/whole/{number}"}
-        part: NewMount = {"Type": "volume", "Source": one.name, "Target": f"/part/{number}"}
-        mounts += [whole | {"ReadOnly": True}, part | {"ReadOnly": True, "VolumeOptions": {"NoCopy": True}}]
+        mounts.append(whole | {"ReadOnly": True})
+        # Docker relabels a volume in `Mounts` for SELinux, and this folder is not checked yet.
+        binds.append(f"{one.name}:/part/{number}:ro,nocopy")
     return {
         "Image": base.REFERENCE,
         "Entrypoint": ["sh", "-c", HOLDER, "holder"],
@@ -133,8 +136,7 @@ def _holder(container: Container, subpaths: Sequence[Subpath]) -> NewContainer:
         "OpenStdin": True,
         "StdinOnce": True,
         "Labels": container["Config"]["Labels"],
-        # With a label of SELinux, the engine would relabel the folder before it is checked.
-        "HostConfig": {"Mounts": mounts, "NetworkMode": "none", "SecurityOpt": ["label=disable"]},
+        "HostConfig": {"Mounts": mounts, "Binds": binds, "NetworkMode": "none", "SecurityOpt": [UNCONFINED]},
     }
 
 

@@ -21,7 +21,8 @@ from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.access.firewall.guests import container, job, site
 from workers.executors.base import ExecutorError
-from workers.runner.request import order_for
+from workers.runner.job import Job
+from workers.runner.request import order_for, request_of
 
 pytestmark = pytest.mark.slow
 
@@ -84,6 +85,19 @@ def test_the_executor_gets_the_firewall_with_each_start(node, settings):
     settings.FIREWALL = False
     with pytest.raises(ExecutorError, match="the firewall is off here"):
         order_for(sealed.instances.get())
+
+
+def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(node, django_user_model):
+    tree = container()
+    tree["allocations"]["web"]["execution"]["network_aliases"] = ["shop"]
+    deployment = own(node, tree)
+    user = deployment.owner.user = django_user_model.objects.create(username="owner-of-shop")
+    deployment.owner.save()
+    get_grant = request_of(Job(deployment.instances.get())).get_proxy_grant
+    assert (get_grant().credentials, get_grant().direct_hosts) == (False, ("shop", "web"))
+    user.is_superuser = True
+    user.save()
+    assert get_grant().credentials
 
 
 def test_work_that_joins_another_network_has_the_firewall_of_that(node):

@@ -1,0 +1,110 @@
+"""Containers and builds get the proxies of Docker's config.json. Docker's own client is the judge."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from functools import partial
+
+import pytest
+
+from node.firewall.rules.egress import Egress, Reach
+from tests.support.require import require
+from workers.executors.docker import browse
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.proxies import get_build_proxies, get_container_proxies
+from workers.executors.order import ProxyGrant
+from workers.images.base import REFERENCE
+
+PASSWORD = "pr0xy-pa55word"
+PLAIN = "http://127.0.0.1:9"
+WITH_LOGIN = f"http://me:{PASSWORD}@127.0.0.1:9"
+ADMINISTRATOR = partial(ProxyGrant, credentials=True, direct_hosts=("db",))
+
+
+@pytest.fixture
+def configure(tmp_path, monkeypatch):
+    def write_config(**sections):
+        (tmp_path / "config.json").write_text(json.dumps({"proxies": sections}))
+
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    write_config(default={"httpProxy": WITH_LOGIN})
+    return write_config
+
+
+def parse_proxies(output):
+    pairs = (line.split("=", 1) for line in output.splitlines() if "_proxy=" in line.lower())
+    return dict(pairs)
+
+
+@pytest.mark.parametrize("per_engine", [False, True])
+def test_variables_are_those_of_dockers_client(rig, configure, per_engine):
+    engine = Engine()
+    engine.client()
+    section = {"httpProxy": WITH_LOGIN, "httpsProxy": PLAIN, "noProxy": ".lab"}
+    configure(default=section | {"ftpProxy": PLAIN}, **({engine.address: section} if per_engine else {}))
+    _, output = rig.run("env", get_proxy_grant=ADMINISTRATOR)
+    command = [require("docker_client"), "run", "--rm", "--pull=never", "--network=none", REFERENCE, "env"]
+    expected = parse_proxies(subprocess.check_output(command, text=True))
+    assert get_build_proxies(engine, rig.request(get_proxy_grant=ADMINISTRATOR)) == expected
+    for name in ("no_proxy", "NO_PROXY"):
+        expected[name] += ",localhost,127.0.0.1,::1,.internal,db"
+    assert parse_proxies(output) == expected
+
+
+@pytest.mark.parametrize("get_proxies", [get_container_proxies, get_build_proxies])
+def test_who_gets_what(rig, configure, get_proxies):
+    engine = Engine()
+    assert get_proxies(engine, rig.request(of_other_site=True)) == {}
+    for reach in (Reach.INTERNET, Reach.NOTHING):
+        assert get_proxies(engine, rig.request(egress=Egress(reach), get_proxy_grant=ADMINISTRATOR)) == {}
+    configure(default={"httpProxy": "http://me:a@b/c@127.0.0.1:9", "allProxy": "me:a://b@127.0.0.1:9"})
+    proxies = get_proxies(engine, rig.request())
+    assert (proxies["HTTP_PROXY"], proxies["all_proxy"]) == (PLAIN, "127.0.0.1:9")
+
+
+def test_own_variable_replaces_both_spellings(rig, configure):
+    assert "127.0.0.1:9" not in rig.run("env", params={"environment": ["HTTP_PROXY="]})[1]
+
+
+def test_helper_container_gets_no_proxy(docker_client, configure):
+    helper = browse.Beside(Engine(), "", "import os; print('http_proxy' in os.environ)")
+    try:
+        assert helper.read() == ("stdout", b"False\n")
+    finally:
+        helper.close()
+
+
+def test_kept_container_follows_the_proxy_and_keeps_its_files_and_hash(rig, configure, docker_client):
+    script, containers = "echo x >> /starts; grep -c x /starts; echo $http_proxy", []
+    for attempt, proxy in enumerate(["", WITH_LOGIN, WITH_LOGIN, ""], 1):
+        configure(default={"httpProxy": proxy})
+        options = {"params": {"keep_container": True}, "type": "service", "get_proxy_grant": ADMINISTRATOR}
+        assert rig.run("sh", "-c", script, attempt=attempt, **options)[1] == f"{attempt}\n{proxy}\n"
+        containers += docker_client.api.containers(all=True, filters={"label": f"dms.node={rig.node}"})
+    assert containers[1]["Id"] == containers[2]["Id"]
+    assert len({container["Labels"]["dms.kept"] for container in containers}) == 1
+
+
+def test_credentials_reach_a_build_but_not_its_image_log_or_cache_key(rig, build, configure, docker_client):
+    dockerfile = f"""FROM {REFERENCE}
+ARG http_proxy
+ENV http_proxy=$http_proxy
+RUN echo $http_proxy; echo ${{#http_proxy}} ${{#HTTP_PROXY}} > /lengths
+"""
+    for number, proxy in enumerate([WITH_LOGIN, WITH_LOGIN.replace("me:", "somebody:")]):
+        configure(default={"httpProxy": proxy})
+        request = build(f"{dockerfile}LABEL n={number}", "cat", "/lengths", get_proxy_grant=ADMINISTRATOR)
+        rig.docker.start(request)
+        rig.ended(request.execution_id)
+        log = rig.text(request.execution_id)
+        assert log.endswith(f"{len(WITH_LOGIN)} {len(WITH_LOGIN)}\n") and PASSWORD not in log
+    image, api = build.image_of(request), docker_client.api
+    steps = [api.inspect_image(step["Id"]) for step in api.history(image) if "missing" not in step["Id"]]
+    assert PASSWORD.encode() not in b"".join(api.get_image(image)) + json.dumps(steps).encode()
+
+
+def test_image_without_a_shell_still_builds(rig, build, configure):
+    request = build(f'FROM {REFERENCE}\nRUN rm /bin/sh\nRUN ["touch", "/built"]', "ls", "/built")
+    rig.docker.start(request)
+    assert rig.ended(request.execution_id).exit_code == 0

@@ -1,0 +1,73 @@
+"""The node asks for labels on its own folders only. The engine is real, but its report of SELinux is simulated."""
+
+from __future__ import annotations
+
+import pytest
+from docker import APIClient
+
+from workers.executors.docker.executor import DockerExecutor
+from workers.executors.order import Mount
+from workers.images.base import REFERENCE
+from workers.storage.volume.folders import mounts
+
+
+@pytest.fixture
+def enable_selinux(rig, monkeypatch):
+    """Return a function that turns SELinux on. It returns a list that collects the `Binds` of new containers."""
+    info, create = APIClient.info, APIClient.create_container_from_config
+    binds = []
+
+    def record_binds(client, document, *arguments, **options):
+        binds.extend(document["HostConfig"].get("Binds", ()))
+        return create(client, document, *arguments, **options)
+
+    def enable():
+        monkeypatch.setattr(
+            APIClient, "info", lambda client: info(client) | {"SecurityOptions": ["name=selinux"]}
+        )
+        monkeypatch.setattr(APIClient, "create_container_from_config", record_binds)
+        rig.docker = DockerExecutor(rig.node, rig.home, bind_address="127.0.0.1")
+        return binds
+
+    return enable
+
+
+def make_volume(rig, name):
+    return mounts([{"name": name}], home=rig.home, owner_did="did:key:owner", allowances=())[0].source
+
+
+def test_only_own_folders_are_relabelled(rig, enable_selinux, tmp_path_factory):
+    binds = enable_selinux()
+    data, inputs, odd = (make_volume(rig, name) for name in ("data", "inputs", "odd"))
+    host = tmp_path_factory.mktemp("host")
+    mounted = (
+        Mount(data, "/data"),
+        Mount(inputs, "/in", read_only=True),
+        Mount(odd, "/a:b"),
+        Mount(host, "/host"),
+    )
+    rig.run("touch", "/data/x", "/a:b/x", "/host/x", "/in/x", mounts=mounted)
+    assert [(mount.source / "x").exists() for mount in mounted] == [True, False, True, True]
+    assert binds == [f"{data}:/data:rw,z", f"{inputs}:/in:ro,z", f"{odd}:/dev/.relabel-2:ro,z"]
+
+
+def test_unlabelled_kept_container_keeps_its_hash_and_files(rig, enable_selinux, docker_client):
+    data = make_volume(rig, "data")
+
+    def run_attempt(attempt):
+        options = {"params": {"keep_container": True}, "type": "service", "mounts": (Mount(data, "/data"),)}
+        assert rig.run("sh", "-c", "echo x >> /x; cat /x", attempt=attempt, **options)[1] == "x\n" * attempt
+        [container] = docker_client.api.containers(all=True, filters={"label": f"dms.node={rig.node}"})
+        return container["Labels"]["dms.kept"]
+
+    fingerprint = run_attempt(1)
+    binds = enable_selinux()
+    assert run_attempt(2) == run_attempt(3) == fingerprint
+    assert binds == [f"{data}:/data:rw,z"]
+
+
+def test_mounts_of_a_build_are_relabelled(rig, build, enable_selinux):
+    binds = enable_selinux()
+    step = "RUN --mount=type=cache,target=/cache --mount=target=/src cp /src/a.txt /cache"
+    rig.docker.prepare(build(f"FROM {REFERENCE}\n{step}", "true"))
+    assert [bind.partition(":")[2] for bind in binds] == ["/cache:rw,z", "/src:ro,z"]
