@@ -306,7 +306,7 @@ def _source(
             "name the target itself, and ask for an allowance for it"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
-    if resolved == home or home.is_relative_to(resolved) or resolved.is_relative_to(home):
+    if any(own.is_relative_to(resolved) or resolved.is_relative_to(own) for own in (home, home.resolve())):
         detail = f"volume source {source!r} contains the node's own files ({home}), which no allowance covers"
         raise ExecutorError(Cause.CONFINEMENT, detail)
     if os.environ.get(IN_CONTAINER) and _is_in_image(resolved):

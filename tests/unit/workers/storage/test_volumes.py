@@ -127,6 +127,12 @@ def test_host_paths_need_the_node_owners_allowance(tmp_path: Path) -> None:
     assert made(home, allowed, src=str(shared / "new" / "one"), create=True).is_dir()
 
 
+def test_host_paths_do_not_reach_a_home_behind_a_link(tmp_path: Path) -> None:
+    (tmp_path / "disk" / "keys").mkdir(parents=True)
+    (home := tmp_path / "home").symlink_to(tmp_path / "disk")
+    assert refused(home, ("host_paths",), src=str(home / "keys")) is Cause.CONFINEMENT
+
+
 def test_a_node_in_a_container_refuses_paths_of_its_own_image(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
