@@ -147,7 +147,7 @@ def _check_service(schedule: Schedule, *, with_dependencies: bool) -> str:
     dependencies = needed_by(ensemble, service_in(ensemble, schedule.one_off["Service"]))
     for instance in deployment.allocations.filter(type=AllocationType.SERVICE):
         if instance.declared.service in dependencies and (
-            deployment.stopping or instance.desired == Desired.STOP
+            deployment.stopping or (instance.desired == Desired.STOP and not instance.paused)
         ):
             return f"it depends on {instance.name} of {deployment.name}, which is stopped"
     return ""
