@@ -203,7 +203,7 @@ class BenchmarkRun(models.Model):
 class Onboarding(Recorded):
     """The offer of a node. Without this row the node offers nothing."""
 
-    not_recorded = ("generation", "over_ram_bytes", "updated_at")
+    not_recorded = ("generation", "over_ram_bytes", "gpu_faults", "updated_at")
 
     node = models.OneToOneField(Node, on_delete=models.CASCADE, related_name="onboarding")
     cpu_centicores = models.BigIntegerField(help_text="Cores times 100.")
@@ -211,6 +211,12 @@ class Onboarding(Recorded):
     disk_bytes = models.BigIntegerField()
     gpus = models.JSONField(default=list, blank=True, help_text="GPUs offered, each with its identity.")
     no_gpu = models.BooleanField(default=False)
+    provisional = models.BooleanField(
+        default=False, help_text="The demo has made this offer, so the next onboarding keeps nothing of it."
+    )
+    gpu_faults = models.JSONField(
+        default=dict, blank=True, editable=False, help_text="Why cards are out of use, by their identity."
+    )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     updated_at = models.DateTimeField(auto_now=True)
     generation = models.BigIntegerField(

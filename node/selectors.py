@@ -33,6 +33,7 @@ from node.models import (
     Reservation,
     UsageSample,
 )
+from node.workers.rules import is_here
 
 
 def host_node() -> Node:
@@ -145,15 +146,18 @@ def onboarded(node: Node) -> Resources | None:
     return None if row is None else amount_of(row, node)
 
 
+def offers_gpus() -> bool:
+    """Say whether the node of this machine offers any GPU."""
+    return any(map(is_here, Onboarding.objects.exclude(gpus=[]).values_list("node_id", flat=True)))
+
+
 def amount_of(row: Onboarding | Reservation, node: Node | None = None) -> Resources:
-    """Return the resources in a row; with `node`, also the traits of its CPU."""
-    return Resources(
-        row.cpu_centicores,
-        row.ram_bytes,
-        row.disk_bytes,
-        tuple(Gpu.parse(gpu) for gpu in row.gpus),
-        HardwareFacts.parse(node.hardware).cpu if node is not None else Resources().traits,
-    )
+    """Return the resources in a row; with `node`, also the present traits of its CPU and its GPUs."""
+    gpus = tuple(Gpu.parse(gpu) for gpu in row.gpus)
+    if node is None:
+        return Resources(row.cpu_centicores, row.ram_bytes, row.disk_bytes, gpus)
+    facts = HardwareFacts.parse(node.hardware)
+    return Resources(row.cpu_centicores, row.ram_bytes, row.disk_bytes, facts.refresh_gpus(gpus), facts.cpu)
 
 
 # People who may read the hardware of a node also see the node in lists.

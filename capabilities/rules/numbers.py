@@ -424,6 +424,11 @@ class Numbers(BidNumbers):
     elsewhere_answer_s: float = 10.0  # for the first answer of another node about a log or a terminal there
     cpu_sustained_s: float = 900.0  # period over which a bid averages the use of a machine's cores
     commit_sweep_s: float = 60.0
+    # The state of a card. A video keeps a card at its lowest clocks half busy.
+    gpu_owner_percent: float = 70.0
+    gpu_desktop_bytes: int = 3 << 30
+    gpu_recheck_s: float = 60.0
+    gpu_unoffered_sample_s: float = 600.0
     # GPUs that an allocation holds and does not use.
     gpu_idle_s: float = 3_600.0
     gpu_idle_percent: float = 2.0  # a load below this counts as idle

@@ -172,7 +172,8 @@ def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstan
         case actions.Evict():
             allocations_stop(rows, Desired.STOP, action.reason)
             rows.update(evicted=True)
-            record(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=News.EVICTED)
+            news = News.GPU_FAILED if action.instances[0].cause == Cause.GPU_FAILED else News.EVICTED
+            record(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=news)
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():

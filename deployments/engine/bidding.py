@@ -92,7 +92,7 @@ def only_goes_on(facts: Facts) -> bool:
 
 
 def _has_lost_machine(instance: Instance) -> bool:
-    lost = instance.cause in (Cause.NODE_LOST, Cause.LEASE_OVER, Cause.STOPPED_THERE)
+    lost = instance.cause in (Cause.NODE_LOST, Cause.LEASE_OVER, Cause.STOPPED_THERE, Cause.GPU_FAILED)
     return instance.retired and (lost or instance.machine.reclaimed)
 
 

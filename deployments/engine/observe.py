@@ -147,6 +147,8 @@ def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[dat
         version=deployment.version_id,
         ended_at__gte=begun_at(deployment),
     ).exclude(reason__in={*OF_THE_MACHINE, *ENDED_THERE, Cause.NODE_LOST})
+    # The peers of a copy whose card has failed are not to blame either.
+    failed = failed.exclude(round__in=failed.filter(reason=Cause.GPU_FAILED).values("round"))
     runs = failed.order_by().values("round").annotate(at=Min("ended_at")).order_by("at")
     return {
         service: tuple(runs.filter(name__in=names).values_list("at", flat=True))

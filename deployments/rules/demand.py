@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from capabilities.rules.refusal import Reason
-from node.machine.rules.gpus import add_gpus
+from node.machine.rules.gpu_arithmetic import add_gpus
 from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, emptied, gaps, set_aside
 from node.machine.rules.resources import Resources, Shortage, sum_of
 from node.machine.rules.succession import excess
@@ -79,6 +79,12 @@ class FreeCapacity:
             )
         return reasons
 
+    def awaits_unavailable_gpu(self, demand: Demand) -> bool:
+        """Say whether the demand needs a card that is faulty or that its owner uses, so no end of work would help."""
+        if not any(part.gpus for part in demand.parts):
+            return False
+        return bool(gaps(emptied(self.view), demand.items(), Headroom(gpu_states=self.headroom.gpu_states)))
+
     def without(self, demand: Demand) -> FreeCapacity:
         """Return what is left after `demand` is taken, or kept for a waiting deployment."""
         view, headroom = set_aside(self.view, self.headroom, demand.items())
@@ -103,6 +109,7 @@ class FreeCapacity:
             None if headroom.ram_bytes is None else headroom.ram_bytes + amount.ram_bytes,
             None if headroom.disk_bytes is None else headroom.disk_bytes + amount.disk_bytes,
             vram,
+            headroom.gpu_states,
         )
         taken = self.taken - ports
         return FreeCapacity(replace(self.view, free=more), there, taken, self.ports + len(self.taken & ports))
@@ -148,6 +155,7 @@ class FreeCapacity:
                 key: min(size, others.gpu_vram_bytes.get(key, size))
                 for key, size in ones.gpu_vram_bytes.items()
             },
+            ones.gpu_states,
         )
         ports = min(self.ports, other.ports)
         return FreeCapacity(replace(self.view, free=free), headroom, self.taken | other.taken, ports)

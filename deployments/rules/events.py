@@ -36,6 +36,7 @@ class News(StrEnum):
     CRASH = "crash"  # an attempt has failed
     UPDATE = "update"  # an update has failed
     TURN = "turn"  # the deployment has left the queue
+    GPU_FAILED = "gpu_failed"  # it needs another card
     EVICTED = "evicted"  # the owners of its machine take that back
     DISPLACED = "displaced"  # its machine is lost, or has ended it
     LIMIT = "limit"  # an allocation is near a limit at which it ends

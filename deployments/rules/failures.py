@@ -35,6 +35,7 @@ class Cause(StrEnum):
     UNHEALTHY = "unhealthy"
     MAX_RUNTIME = "max_runtime"
     IDLE_GPUS = "idle_gpus"
+    GPU_FAILED = "gpu_failed"  # its card is faulty, so it gets another one
     EXITED = "exited"  # a service has exited with code 0
     DEPENDENCY_FAILED = "dependency_failed"
     NODE_LOST = "node_lost"
@@ -82,6 +83,7 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "GPUs that are used",
         "deploy it again when it has work, or ask the node's owner for more time",
     ),
+    Cause.GPU_FAILED: ("a GPU that works", f"the machine's owner can examine the card with {DMS} doctor"),
     Cause.IMAGE_MISSING: (
         "an image that exists",
         "correct the image's name and tag, or push it to the registry",
@@ -140,7 +142,11 @@ MORE = ("an allocation that runs without failure", LOG)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
 OF_THE_MACHINE: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
 ENDED_THERE: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
-WORDS: Mapping[str, str] = {Cause.OOM_KILLED: "killed for memory", Cause.IDLE_GPUS: "idle GPUs"}
+WORDS: Mapping[str, str] = {
+    Cause.OOM_KILLED: "killed for memory",
+    Cause.IDLE_GPUS: "idle GPUs",
+    Cause.GPU_FAILED: "faulty GPU",
+}
 
 
 def disk_hint(name: str) -> str:

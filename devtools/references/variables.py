@@ -123,6 +123,11 @@ GROUPS: dict[str, list[Variable]] = {
             "`10.213.0.0/16`",
         ),
         V("DMS_PORTS_BIND", "the address on which [public ports](machine.md#ports) listen", "all"),
+        V(
+            "DMS_GPU_ROOT",
+            "the folder below which the node looks for the files of GPU drivers; for simulations",
+            "/",
+        ),
         V("DMS_GEOIP_MMDB", "a database with which the node finds its [location](machine.md#location)"),
         V("DMS_ONBOARD_MAX_PERCENT", "the largest part of a machine that its node may offer"),
         V("DMS_CONTAINER_PIDS_MAX", "processes and threads of a container"),
@@ -130,7 +135,15 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_IMAGE_BUILD_S", "the longest [build](build.md) of an image"),
         V("DMS_QUEUE_WAIT_S", "the usual time for which a deployment may wait in the [queue](queue.md)"),
         V("DMS_QUEUE_PATIENCE_S", "After this wait, only short work may pass a queued deployment."),
-        V("DMS_GPU_IDLE_S", "The holder of an idle [GPU](machine.md#gpus) gets a notice after this time."),
+        V("DMS_GPU_IDLE_S", "The holder of an idle [GPU](gpus.md#idle-gpus) gets a notice after this time."),
+        V(
+            "DMS_GPU_DESKTOP_BYTES",
+            "A [card](gpus.md#states) stays free while other programs use up to so much of it.",
+        ),
+        V(
+            "DMS_GPU_OWNER_PERCENT",
+            "From this load of other programs on, a card counts as used by its owner.",
+        ),
         V("DMS_SLEEP_CPU_PERCENT", "A container that uses so much of a core does not [sleep](sleep.md)."),
         V("DMS_VISIT_WAKE_S", "A request waits so long for a service that [wakes](sleep.md#waking)."),
         V("DMS_VISIT_HELD_MAX", "So many requests wait for one port that wakes, in each web process."),

@@ -12,7 +12,13 @@ allocations:
     execution:
       type: docker
       image: {{ image }}
-      cmd: [{{ model }}]
+      # vLLM uses one GPU unless it is told how many there are.
+      entrypoint:
+        - sh
+        - -c
+        - exec vllm serve "$@" --tensor-parallel-size $(echo "$CUDA_VISIBLE_DEVICES" | tr , '\n' | wc -l)
+        - sh
+      cmd: [{{ model }}, --gpu-memory-utilization, "{{ gpu_share }}"]
       environment: {{ variables }}
       shm_size: 2g
       expose: [8000]

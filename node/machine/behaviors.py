@@ -9,8 +9,11 @@ from pydantic import ConfigDict, Field
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.actors.rules.shapes import Shaped
+from node.machine.rules.gpu_state import GpuStatus
+from node.machine.rules.gpus import GpuDocument
 from node.machine.rules.resources import Resources, ResourcesDocument
 from node.machine.services import onboarding
+from node.machine.services.gpus import read_gpu_states
 from node.machine.services.hardware import hardware_of, usage_now
 from node.machine.services.ledger import ledger
 
@@ -48,13 +51,19 @@ class OnboardingConfig(Message):
 
 
 class OnboardRequest(OnNode):
-    """The resources to offer, in `Config` or in the members cpu, ram and disk, which take precedence."""
+    """The resources to offer, in `Config` or in the members cpu, ram and disk, which take precedence.
 
+    Anything that is left out stays as it is. In a first offer, it has a default.
+    """
+
+    provisional: bool = Field(
+        default=False, alias="Provisional", description="The next onboarding counts as the first."
+    )
     no_gpu: bool = Field(default=False, alias="NoGPU", description="Offer no GPU.")
     gpus: str = Field(
         default="",
         alias="GPUs",
-        description='GPUs as "index:GiB,index:GiB". Without this and NoGPU: 90 % of each.',
+        description='GPUs as "index:GiB,index:GiB", or "all" for the dedicated ones, as in a first offer.',
     )
     config: OnboardingConfig = Field(default=OnboardingConfig(), alias="Config")
     cpu: Number | None = Field(default=None, description="Cores; the same as Config's cpu.cores.")
@@ -84,6 +93,7 @@ class OnboardResponse(Message):
     success: bool
     error: str | None = None
     config: Shaped[Onboarded] | None = Field(default=None, description="onboarded_resources; sizes in bytes.")
+    notes: list[str] | None = Field(default=None, description="Why GPUs of the machine are not offered.")
 
 
 class OffboardResponse(Message):
@@ -108,6 +118,20 @@ class ResourcesResponse(Message):
     error: str | None = None
 
 
+class GpuReport(Message):
+    """One card of the machine, and its state."""
+
+    gpu: Shaped[GpuDocument] = Field(alias="GPU")
+    status: GpuStatus = Field(alias="Status")
+    reason: str = Field(alias="Reason")
+
+
+class HardwareUsageResponse(ResourcesResponse):
+    """The resources that all programs use, and the state of each GPU if there are any."""
+
+    gpus: list[GpuReport] | None = Field(default=None, alias="GPUs")
+
+
 def _answer(amount: Resources) -> ResourcesResponse:
     return ResourcesResponse(ok=True, resources=amount.document())
 
@@ -121,8 +145,13 @@ def _answer(amount: Resources) -> ResourcesResponse:
 )
 def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
     """Onboard this machine: offer a part of its resources, or change that part."""
-    amount = onboarding.onboard(call, request.resources(), gpus=request.gpus, no_gpu=request.no_gpu)
-    return OnboardResponse(success=True, config={"onboarded_resources": amount.document()})
+    amount = onboarding.onboard(
+        call, request.resources(), gpus=request.gpus, no_gpu=request.no_gpu, provisional=request.provisional
+    )
+    notes = onboarding.list_gpu_notes(hardware_of(call.node), amount)
+    return OnboardResponse(
+        success=True, config={"onboarded_resources": amount.document()}, notes=notes or None
+    )
 
 
 @behavior(
@@ -170,7 +199,12 @@ def hardware_spec(call: Call, request: OnNode) -> ResourcesResponse:
     return _answer(hardware_of(call.node).resources())
 
 
-@behavior("/dms/node/hardware/usage", request=OnNode, response=ResourcesResponse)
-def hardware_usage(call: Call, request: OnNode) -> ResourcesResponse:
+@behavior("/dms/node/hardware/usage", request=OnNode, response=HardwareUsageResponse)
+def hardware_usage(call: Call, request: OnNode) -> HardwareUsageResponse:
     """Return what all programs on this machine use now."""
-    return _answer(usage_now(call.node).used())
+    usage = usage_now(call.node)
+    gpus = [
+        GpuReport(gpu=state.gpu.document(), status=state.status, reason=state.reason)
+        for state in read_gpu_states(call.node, usage.gpus)
+    ]
+    return HardwareUsageResponse(ok=True, resources=usage.used().document(), gpus=gpus or None)

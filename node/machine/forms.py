@@ -15,6 +15,7 @@ from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts, Usage
 from node.machine.rules.quantities import GIB, show_bytes
 from node.machine.services.hardware import usage_of
+from node.machine.services.onboarding import find_base_offer
 from node.models import Node
 from node.pages.forms import BehaviorForm
 from node.pages.rules.formats import cores, gib
@@ -44,8 +45,13 @@ class OnboardForm(BehaviorForm):
     def __init__(self, *args: Any, node: Node, **kwargs: Any) -> None:
         self.option = node_option(node)
         self.facts = HardwareFacts.parse(node.hardware)
-        current = getattr(node, "onboarding", None)
-        kwargs.setdefault("initial", self._initial(current))
+        usage = usage_of(node)
+        # Before the first measurement, all of the machine counts as free.
+        unused = Usage(ram_bytes=self.facts.ram_bytes, disk_free_bytes=self.facts.disk_bytes)
+        self.base = find_base_offer(
+            getattr(node, "onboarding", None), self.facts, Usage.parse(usage) if usage else unused
+        )
+        kwargs.setdefault("initial", self._initial())
         super().__init__(*args, **kwargs)
         self.fields["gpus"].choices = [(str(gpu.index), _gpu_label(gpu)) for gpu in self.facts.gpus]  # type: ignore[attr-defined]
         self.hints = {
@@ -54,42 +60,43 @@ class OnboardForm(BehaviorForm):
             "disk": _disk_range(node),
         }
 
-    def _initial(self, current: Any) -> dict[str, Any]:
-        if current is not None:
-            return {
-                "cpu": cores(current.cpu_centicores),
-                "ram": _number(current.ram_bytes),
-                "disk": _number(current.disk_bytes),
-                "gpus": [str(gpu.get("index", "")) for gpu in current.gpus],
-            }
-        half = max(NUMBERS.onboard_min_cores, self.facts.cpu_centicores // 200)
-        return {"cpu": half, "ram": _number(self.facts.ram_bytes // 2 // GIB * GIB), "disk": 10}
+    def _initial(self) -> dict[str, Any]:
+        offered = self.facts.dedicated_gpus if self.base.gpus is None else self.base.gpus
+        identities = {gpu.identity for gpu in offered}
+        return {
+            "cpu": cores(self.base.cpu_centicores),
+            "ram": _number(self.base.ram_bytes),
+            "disk": _number(self.base.disk_bytes),
+            "gpus": [str(gpu.index) for gpu in self.facts.gpus if gpu.identity in identities],
+        }
 
     def payload(self) -> dict[str, Any]:
-        """Return the request of the onboard behavior."""
+        """Return the request of the onboard behavior. It leaves out unchanged sizes, which the fields have rounded."""
         data = self.cleaned_data
-        chosen = [gpu for gpu in self.facts.gpus if str(gpu.index) in data["gpus"]]
-        return {
-            "NoGPU": not chosen,
-            "GPUs": ",".join(f"{gpu.index}:{_most_vram(gpu)}" for gpu in chosen),
-            "Config": {
-                "onboarded_resources": {
-                    "cpu": {"cores": float(data["cpu"])},
-                    "ram": {"size": f"{data['ram']}GiB"},
-                    "disk": {"size": f"{data['disk']}GiB"},
-                }
-            },
+        sizes: dict[str, object] = {
+            name: f"{data[name]}GiB" for name in ("ram", "disk") if name in self.changed_data
         }
+        request = {"cpu": float(data["cpu"]), **sizes}
+        if "gpus" not in self.changed_data:
+            return request
+        return {**request, "NoGPU": not data["gpus"], "GPUs": self._format_gpus(data["gpus"])}
 
     def command(self) -> str:
         """Return the command line for what the form does."""
         values = {name: self[name].value() or "…" for name in self.units}
-        gpus = self["gpus"].value() or []
-        tail = f"--gpus {','.join(gpus)}" if gpus else "--no-gpu"
+        gpus = self._format_gpus(self["gpus"].value() or [])
+        tail = f"--gpus {gpus}" if gpus else "--no-gpu"
         return (
             f"{DMS} onboard{self.option} --cpu {values['cpu']} --ram {values['ram']}GiB "
             f"--disk {values['disk']}GiB {tail}"
         )
+
+    def _format_gpus(self, indexes: list[str]) -> str:
+        """Return the chosen cards as for `--gpus`. One that is offered in part keeps that part."""
+        in_part = (gpu for gpu in self.base.gpus or () if not gpu.is_offered_whole)
+        sizes = {gpu.identity: f":{gpu.vram_bytes}B" for gpu in in_part}
+        chosen = (gpu for gpu in self.facts.gpus if str(gpu.index) in indexes)
+        return ",".join(f"{gpu.index}{sizes.get(gpu.identity, '')}" for gpu in chosen)
 
     def field_for(self, reason: Reason) -> str | None:
         """Return the field of the resource that the path or the check of a reason names."""
@@ -102,13 +109,8 @@ class OnboardForm(BehaviorForm):
             yield {"field": self[name], "unit": unit, "hint": self.hints[name]}
 
 
-def _number(value: int) -> str:
-    return f"{value / GIB:.2f}".rstrip("0").rstrip(".")
-
-
-def _most_vram(gpu: Gpu) -> str:
-    """Return the part of a GPU's memory that may be offered, in GiB."""
-    return _number(gpu.vram_bytes * NUMBERS.onboard_max_percent // 100)
+def _number(value: int) -> Decimal:
+    return Decimal(f"{value / GIB:.2f}".rstrip("0").rstrip("."))
 
 
 def _disk_range(node: Node) -> str:
@@ -126,4 +128,5 @@ def _range(total: int) -> str:
 
 
 def _gpu_label(gpu: Gpu) -> str:
-    return f"GPU {gpu.index}: {gpu.model} ({gib(gpu.vram_bytes)} GiB)"
+    detail = "integrated graphics" if gpu.traits.integrated else f"{gib(gpu.vram_bytes)} GiB"
+    return f"GPU {gpu.index}: {gpu.model} ({detail})"

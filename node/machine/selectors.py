@@ -8,14 +8,16 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from capabilities.models import Identity
-from node.machine.rules.gpus import Gpu
+from node.machine.rules.gpu_state import NO_FAULTS, GpuState, GpuStatus, find_gpu_states
 from node.machine.rules.hardware import GpuUse, HardwareFacts
 from node.machine.rules.ledger import STORED, LedgerView
 from node.machine.rules.resources import Resources
+from node.machine.services.gpus import read_gpu_states
 from node.machine.services.ledger import ledger
 from node.models import ForeignContainer, Node, Reservation, UsageSample
 from node.pages.rules.meters import Meter
-from node.selectors import external_containers_visible_to, latest_sample, reservations_visible_to
+from node.pages.rules.states import word_of
+from node.selectors import amount_of, external_containers_visible_to, latest_sample, reservations_visible_to
 
 # How far back a chart may look.
 WINDOWS = {"hour": timedelta(hours=1), "day": timedelta(days=1), "week": timedelta(days=7)}
@@ -26,10 +28,17 @@ def node_meters(node: Node) -> list[Meter]:
     """Return one meter a resource; empty when the node offers nothing."""
     if not hasattr(node, "onboarding"):
         return []
-    return meters(ledger(node), HardwareFacts.parse(node.hardware), latest_sample(node))
+    return meters(
+        ledger(node), HardwareFacts.parse(node.hardware), latest_sample(node), node.onboarding.gpu_faults
+    )
 
 
-def meters(view: LedgerView, facts: HardwareFacts, sample: UsageSample | None) -> list[Meter]:
+def meters(
+    view: LedgerView,
+    facts: HardwareFacts,
+    sample: UsageSample | None,
+    gpu_faults: Mapping[str, str] = NO_FAULTS,
+) -> list[Meter]:
     """Return the meters of a ledger. The usage of other programs counts only where it reduces what the node
     offers."""
     offered, allocated, committed = view.onboarded, view.allocated, view.committed
@@ -58,18 +67,25 @@ def meters(view: LedgerView, facts: HardwareFacts, sample: UsageSample | None) -
         reading("CPU", "cpu_centicores", "cores"),
         reading("Memory", "ram_bytes", "GiB"),
         reading("Disk", "disk_bytes", "GiB"),
-        *_gpu_meters(offered, allocated, committed),
+        *_gpu_meters(view, map(GpuUse.parse, sample.gpus if sample else ()), gpu_faults),
     ]
 
 
-def _gpu_meters(offered: Resources, allocated: Resources, committed: Resources) -> Iterable[Meter]:
-    for gpu in offered.gpus:
+def _gpu_meters(view: LedgerView, uses: Iterable[GpuUse], faults: Mapping[str, str]) -> Iterable[Meter]:
+    for state in find_gpu_states(view.onboarded.gpus, uses, view.held_gpus, faults):
+        gpu = state.gpu
         ours, promised = (
             sum(portion.vram_bytes for portion in part.gpus if portion.identity == gpu.identity)
-            for part in (allocated, committed)
+            for part in (view.allocated, view.committed)
         )
         exact = f"{ours:,} of {gpu.vram_bytes:,} bytes of VRAM allocated, {promised:,} committed"
-        yield Meter(f"GPU {gpu.index} · {gpu.model}", gpu.vram_bytes, ours, promised, 0, "GiB", exact)
+        label = f"GPU {gpu.index} · {gpu.model}"
+        if not state.is_usable:
+            label += f" · {word_of(state.status).lower()}"
+        others = (
+            min(gpu.vram_bytes, state.use.vram_used_bytes) if state.status is GpuStatus.USED_BY_OWNER else 0
+        )
+        yield Meter(label, gpu.vram_bytes, ours, promised, others, "GiB", exact)
 
 
 def series(node: Node, now: datetime, window: timedelta) -> dict[str, Any]:
@@ -122,29 +138,32 @@ def gpu_series(node: Node, now: datetime, window: timedelta, figure: str) -> dic
 
 
 @dataclass(frozen=True, slots=True)
-class GpuState:
-    """A GPU with its newest figures. `held`: the lines of the ledger that the viewer may see, `hidden`: the others."""
+class GpuRow:
+    """A GPU on its node's page. `held`: the lines of the ledger that the viewer may see, `hidden`: the others."""
 
-    use: GpuUse
+    state: GpuState
+    offered: bool
     held: list[Reservation]
     hidden: int
 
 
-def gpu_states(node: Node, identity: Identity) -> list[GpuState]:
+def list_gpu_rows(node: Node, identity: Identity) -> list[GpuRow]:
     """Return the GPUs of the node's machine, as its worker last saw them."""
-    known = HardwareFacts.parse(node.hardware).gpus
-    if not known:
+    offered = (
+        {gpu.identity for gpu in amount_of(node.onboarding).gpus} if hasattr(node, "onboarding") else set()
+    )
+    if not offered and not node.hardware.get("gpus"):
         return []
     sample = latest_sample(node)
-    uses = {use.gpu.identity: use for use in map(GpuUse.parse, sample.gpus if sample else ())}
     lines = list(Reservation.objects.filter(node=node).exclude(gpus=[]).order_by("created_at"))
     visible = set(reservations_visible_to(identity).filter(node=node).values_list("pk", flat=True))
-    found = []
-    for gpu in known:
-        held = [line for line in lines if any(Gpu.parse(one).identity == gpu.identity for one in line.gpus)]
+    rows = []
+    for state in read_gpu_states(node, map(GpuUse.parse, sample.gpus if sample else ())):
+        card = state.gpu.identity
+        held = [line for line in lines if any(gpu.identity == card for gpu in amount_of(line).gpus)]
         seen = [line for line in held if line.pk in visible]
-        found.append(GpuState(uses.get(gpu.identity, GpuUse(gpu)), seen, len(held) - len(seen)))
-    return found
+        rows.append(GpuRow(state, card in offered, seen, len(held) - len(seen)))
+    return rows
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 from node.logger.rules.sender import QUEUE
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.ledger import STORED
+from node.machine.services.gpus import read_gpu_states
 from node.machine.services.ledger import ledger
 from node.models import Node
 from node.selectors import latest_sample, site_node
@@ -56,11 +57,18 @@ def machine_metrics(node: Node) -> Iterator[Metric]:
         cores.add_metric([state], amount.cpu_centicores / 100)
         memory.add_metric([state], amount.ram_bytes)
         disk.add_metric([state], amount.disk_bytes)
-        gpus.add_metric([state], len(amount.gpus))
+        if state != "free":
+            gpus.add_metric([state], len(amount.gpus))
     for state in STORED:
         disk.add_metric([state], getattr(view, state).disk_bytes)
-    yield from (cores, memory, disk, gpus)
     sample = latest_sample(node)
+    cards = read_gpu_states(node, map(GpuUse.parse, sample.gpus if sample else ()))
+    card_states = GaugeMetricFamily("dms_gpu_state", "1 for the state of each GPU.", labels=["gpu", "state"])
+    for card in cards:
+        card_states.add_metric([str(card.gpu.index), card.status], 1)
+    usable = {card.gpu.identity for card in cards if card.is_usable}
+    gpus.add_metric(["free"], sum(gpu.identity in usable for gpu in view.free.gpus))
+    yield from (cores, memory, disk, gpus, card_states)
     if sample is not None:
         used = GaugeMetricFamily("dms_used_ratio", "Used part of the whole machine.", labels=["what"])
         used.add_metric(["cpu"], sample.cpu_percent / 100)

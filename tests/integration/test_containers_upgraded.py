@@ -26,7 +26,7 @@ SERVICE = {
 
 
 def run_release(site, source, *arguments):
-    environment = os.environ | {"DMS_HOME": str(site.home), "PYTHONPATH": str(source)}
+    environment = os.environ | site.environment | {"DMS_HOME": str(site.home), "PYTHONPATH": str(source)}
     command = [sys.executable, "-P", "-m", "dmsweb.cli", *arguments]
     return subprocess.check_output(command, cwd=source, env=environment, text=True, timeout=UP_TIMEOUT_S)
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor.trial import TrialError, run_trial_container
 from tests.integration.docker_rig import wait_for
 from tests.support.require import ROOT
+from workers.executors.docker.self_test import TrialError, run_trial_container
 
 
 def list_trials(client, home):
@@ -34,7 +34,7 @@ def home(docker_client, tmp_path):
 def test_trial_has_a_guests_restrictions_and_nodes_ignore_it(home, rig, docker_client):
     script = "touch /data/up; until [ -e /data/go ]; do sleep 0.1; done; grep NoNewPrivs /proc/self/status"
     with ThreadPoolExecutor() as pool:
-        output = pool.submit(run_trial_container, home, script)
+        output = pool.submit(run_trial_container, home.root, script)
         [marker] = wait_for(lambda: list(home.root.rglob("up")), "the file in the volume")
         [container] = list_trials(docker_client, home)
         external = [other.container_id for other in rig.docker.external_containers(rig.node)]
@@ -47,12 +47,12 @@ def test_trial_has_a_guests_restrictions_and_nodes_ignore_it(home, rig, docker_c
 
 def test_failed_script_gives_its_reason(home):
     with pytest.raises(TrialError, match="code 3: no such card"):
-        run_trial_container(home, "echo no such card >&2; exit 3")
+        run_trial_container(home.root, "echo no such card >&2; exit 3")
 
 
 def test_hanging_script_is_ended(home):
     with pytest.raises(TrialError, match="did not end"):
-        run_trial_container(home, "sleep 100", timeout_s=0)
+        run_trial_container(home.root, "sleep 100", timeout_s=0)
 
 
 def test_command_runs_the_trial_without_creating_a_home(docker_client, tmp_path):

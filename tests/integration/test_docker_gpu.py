@@ -16,8 +16,11 @@ from node.machine.rules import engines
 from tests.integration.docker_rig import Rig, wait_for
 from tests.launcher.newer.running import ENGINE_VARIABLE
 from tests.support.engine import traits, unless_podman
+from tests.support.gpus.machines import MACHINES
+from tests.support.gpus.simulation import Simulation
 from tests.support.nvidia import UUIDS, emulated
 from tests.support.require import require
+from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.rules.container import container_name
 
@@ -96,3 +99,37 @@ def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
     finally:
         file.unlink()
     assert said == ["by its name\n", "\nnvidia0\n"]
+
+
+def test_wsl2_gives_its_device_and_keeps_cuda_to_the_granted_card(rig, tmp_path, monkeypatch):
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
+    rig.docker.driver = nvidia.Driver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
+    script = "ls /dev/dxg $LD_LIBRARY_PATH/libcuda.so.1; echo $CUDA_VISIBLE_DEVICES"
+    _, output = rig.run("sh", "-c", script, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1]},))
+    assert output.split() == ["/dev/dxg", f"{nvidia.LIBRARIES}/libcuda.so.1", UUIDS[1]]
+
+
+def test_image_for_a_newer_cuda_is_refused_or_warned_of(rig, docker_client, tmp_path, monkeypatch):
+    require("root")
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
+    rig.docker.driver = emulated(tmp_path, real=True)
+    rig.run("true")  # builds the base image
+    source = docker_client.containers.create("dms.local/base:1", "true", environment=["CUDA_VERSION=12.9.1"])
+    source.commit("dms-test/newer", "1")
+    source.remove()
+
+    def run_with(cuda):
+        card = {"vendor": "NVIDIA", "uuid": UUIDS[1], "driver": "1.2", "cuda": cuda}
+        return rig.run(
+            "sh", "-c", "echo $NVIDIA_DISABLE_REQUIRE", gpus=(card,), params={"image": "dms-test/newer:1"}
+        )
+
+    try:
+        with pytest.raises(
+            ExecutorError, match=r"made for CUDA 12\.9, but this machine's driver 1\.2 has CUDA 11\.4"
+        ):
+            run_with("11.4")
+        execution, output = run_with("12.4")
+        assert output == "1\n" and "some need a newer driver" in " ".join(execution.notes)
+    finally:
+        docker_client.images.remove("dms-test/newer:1", force=True)

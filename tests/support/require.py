@@ -190,7 +190,7 @@ def _axe() -> str:
 
 
 def _gpu() -> str:
-    if not Path("/dev/nvidiactl").exists():
+    if not any(Path("/dev", name).exists() for name in ("nvidiactl", "dxg")):
         raise Missing("no NVIDIA driver on this machine")
     return "/dev/nvidiactl"
 
@@ -282,6 +282,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "grub_uefi": _file("/usr/lib/grub/x86_64-efi", package="grub-efi-amd64-bin"),
     "ovmf": _file("/usr/share/OVMF", package="ovmf"),
     "sfdisk": _program("sfdisk", package="fdisk"),
+    "gcc": _program("gcc", package="gcc"),
     "gzip": _program("gzip", package="gzip"),
     "lz4": _program("lz4", package="lz4"),
     "xz": _program("xz", package="xz-utils"),

@@ -38,16 +38,21 @@ def ask(library: ctypes.CDLL, function: str, *arguments: object) -> None:
         raise DriverError(f"{function}: {(name.value or b'?').decode(errors='replace')} ({code})")
 
 
-def copies(library: ctypes.CDLL, seconds: float) -> dict[str, int | float]:
-    """Return the size of one copy in bytes, the number of copies, and the seconds they took by the GPU's clock.
-
-    A buffer takes at most an eighth of the free memory, because workloads may need the rest.
-    """
+def open_first_gpu(library: ctypes.CDLL) -> None:
+    """Make the first visible GPU the target of later calls. Raises DriverError."""
     device, context = ctypes.c_int(), ctypes.c_void_p()
     ask(library, "cuInit", 0)
     ask(library, "cuDeviceGet", ctypes.byref(device), 0)
     ask(library, "cuDevicePrimaryCtxRetain", ctypes.byref(context), device)
     ask(library, "cuCtxSetCurrent", context)
+
+
+def copies(library: ctypes.CDLL, seconds: float) -> dict[str, int | float]:
+    """Return the size of one copy in bytes, the number of copies, and the seconds they took by the GPU's clock.
+
+    A buffer takes at most an eighth of the free memory, because workloads may need the rest.
+    """
+    open_first_gpu(library)
     free, total = ctypes.c_size_t(), ctypes.c_size_t()
     ask(library, "cuMemGetInfo_v2", ctypes.byref(free), ctypes.byref(total))
     size = min(MOST_BYTES, free.value // 8)

@@ -1,34 +1,37 @@
 """Finds out how much of a GPU each allocation uses, by the processes that the driver names.
 
-The driver reports how busy a GPU is only for the whole device, but usually reports the used memory for each process. If
-it does not, only the used memory of the whole GPU is known, and that of the allocation is None.
+Where the driver has no figures for single processes, the load is that of the whole card, and the memory of the
+allocation is None.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import Any
 
+import psutil
+
 from deployments.lifecycle.allocation.rules.usage import GpuPortion
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
-from workers.probes.gpu import devices, gpus
+from workers.probes.gpu import gpus
+from workers.probes.gpu_nvidia import GpuProcess, read_gpu_processes
 
-logger = logging.getLogger(__name__)
+# A program that has opened a GPU uses more of its memory than this.
+CONTEXT_MIN_BYTES = 64 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class GpuLook:
-    """The state of all GPUs at one moment. `by_process` holds the bytes of memory by GPU (its UUID) and process."""
+    """The state of all GPUs at one moment. `by_process` is by GPU (its UUID) and process id."""
 
     uses: Sequence[GpuUse]
-    by_process: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
+    by_process: Mapping[str, Mapping[int, GpuProcess]] = field(default_factory=dict)
 
     def portions(self, granted: Iterable[Gpu], processes: Iterable[int]) -> list[GpuPortion]:
-        """Return for each granted GPU how much of it is in use, and how much memory `processes` use."""
+        """Return for each granted GPU how much of it `processes` use."""
         known = {use.gpu.identity: use for use in self.uses}
         mine = set(processes)
         found: list[GpuPortion] = []
@@ -36,14 +39,13 @@ class GpuLook:
             use = known.get(gpu.identity)
             if use is None:
                 continue  # the GPU has vanished, or its driver does not report it
-            told = self.by_process.get(use.gpu.uuid)
-            own = None if told is None else sum(size for pid, size in told.items() if pid in mine)
+            listed = self.by_process.get(use.gpu.uuid)
             found.append(
                 {
                     "index": use.gpu.index,
                     "model": use.gpu.model,
-                    "busy_percent": use.busy_percent,
-                    "vram_used_bytes": own,
+                    "busy_percent": _sum_load(use, listed, mine),
+                    "vram_used_bytes": _sum_memory(listed, mine),
                     "vram_used_by_all_bytes": use.vram_used_bytes,
                     "vram_granted_bytes": gpu.vram_bytes,
                 }
@@ -53,21 +55,24 @@ class GpuLook:
 
 def look(library: Any = None) -> GpuLook:
     """Return the present state of every GPU. `library` replaces `pynvml` in tests."""
-    return GpuLook(gpus(library), _by_process(library))
+    return GpuLook(gpus(library), read_gpu_processes(library or import_module("pynvml")))
 
 
-def _by_process(library: Any) -> dict[str, dict[int, int]]:
-    library = library or import_module("pynvml")
-    found: dict[str, dict[int, int]] = {}
-    for index, handle, _ in devices(library):
-        try:
-            uuid = library.nvmlDeviceGetUUID(handle)
-            processes = library.nvmlDeviceGetComputeRunningProcesses(handle)
-        except library.NVMLError as error:
-            logger.info("GPU %d does not report its processes: %s", index, error)
-            continue
-        name = uuid.decode(errors="replace") if isinstance(uuid, bytes) else str(uuid)
-        sizes = {int(one.pid): one.usedGpuMemory for one in processes}
-        if None not in sizes.values():  # in some modes a driver names the processes without their memory
-            found[name] = sizes
-    return found
+def _sum_memory(listed: Mapping[int, GpuProcess] | None, pids: Set[int]) -> int | None:
+    if listed is None or any(process.memory_bytes is None for process in listed.values()):
+        return None
+    return sum(process.memory_bytes or 0 for pid, process in listed.items() if pid in pids)
+
+
+def _sum_load(use: GpuUse, listed: Mapping[int, GpuProcess] | None, pids: Set[int]) -> float | None:
+    """Return the load of these processes, so that the desktop on a card does not keep work awake."""
+    if not listed or not pids:
+        is_unused_slice = (
+            use.busy_percent is None and listed == {} and use.vram_used_bytes < CONTEXT_MIN_BYTES
+        )
+        return 0.0 if is_unused_slice else use.busy_percent
+    loads = [process.busy_percent for pid, process in listed.items() if pid in pids]
+    # In a container or under WSL2, the driver knows processes by other ids than this node does.
+    if None in loads or not (loads or all(map(psutil.pid_exists, listed))):
+        return use.busy_percent
+    return min(100.0, sum(filter(None, loads)))

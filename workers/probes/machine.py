@@ -6,12 +6,14 @@ import platform
 import socket
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import psutil
 
 from capabilities.rules.full_disk import engine_root
+from capabilities.rules.numbers import NUMBERS
 from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, HardwareFacts, Usage, UsageDocument
 from node.outside import Interface
@@ -29,8 +31,9 @@ class MachineProbe:
     free space then counts, because workloads write to both.
     """
 
-    def __init__(self, work: Path) -> None:
+    def __init__(self, work: Path, offers_gpus: Callable[[], bool] = lambda: True) -> None:
         self.work = work
+        self._gpus = gpu.GpuProbe(offers_gpus)
         self._lock = threading.Lock()
         self._before = psutil.cpu_times()
         self._before_at = time.monotonic()
@@ -41,7 +44,8 @@ class MachineProbe:
         total = psutil.virtual_memory().total
         memory = min(total, cgroup.memory_limit_bytes() or total)
         cores = cpu.usable_centicores()
-        notes = []
+        reading = self._gpus.read(max_age_s=2 * NUMBERS.usage_sample_s)  # that of the last `usage`
+        notes = list(reading.card_problems)
         if memory < total:
             notes.append(f"a cgroup limits memory to {memory} of {total} bytes")
         if cores < (psutil.cpu_count() or 1) * 100:
@@ -60,7 +64,8 @@ class MachineProbe:
             cpu=cpu.traits(),
             ram_bytes=memory,
             disk_bytes=self._disk().total,
-            gpus=tuple(use.gpu for use in gpu.gpus()),
+            gpus=tuple(use.gpu for use in reading.uses),
+            gpu_driver_problem=reading.driver_problem,
             notes=tuple(notes),
         ).document()
 
@@ -100,7 +105,7 @@ class MachineProbe:
             disk_bytes=disk.total,
             disk_used_bytes=disk.used,
             disk_free_bytes=disk.free,
-            gpus=gpu.gpus(),
+            gpus=self._gpus.read().uses,
         ).document()
 
     def port_busy(self, port: int) -> bool:

@@ -25,6 +25,7 @@ from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.runner import names
+from workers.runner.gpu_faults import examine_gpus_after
 from workers.runner.hooks import before_stop
 from workers.runner.job import Job, Steps, attempt_of
 from workers.runner.kept import measure_if_kept, remove_unless_kept
@@ -108,6 +109,7 @@ def finish(job: Job, ending: Ending) -> Steps:
         measure_if_kept(allocation, executor)
     merge_back(allocation, job.say)
     SIZES.end(allocation)
+    ending = examine_gpus_after(allocation, ending)
     ending = replace(ending, detail=covers_of(allocation).masked(ending.detail))
     receipt = yield Ended(**attempt_of(allocation), ending=ending)
     if not receipt.stored:

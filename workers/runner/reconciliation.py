@@ -31,12 +31,14 @@ from deployments.services.stop import overdue_allocations, overdue_stop
 from deployments.tracing import following
 from node.hosts.rules.lease import own_term
 from node.logger.rules.context import bind
+from node.machine.rules.gpus import Gpu
 from node.models import Node
 from node.selectors import host_node, onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, Networking, Runtime, State
 from workers.executors.registry import executors
+from workers.runner.gpu_faults import list_attempts_on
 from workers.runner.kept import kept_compare
 from workers.runner.names import arranged
 from workers.runner.sync import Runner
@@ -115,6 +117,11 @@ def _end_hurried(node: Node) -> None:
 def end_idle(node: Node) -> None:
     """Write notices about idle GPUs, and kill the attempts that the node's owner no longer wants because of them."""
     _end(node, idle_gpus(node, timezone.now(), remote=not on_worker_node()), Cause.IDLE_GPUS)
+
+
+def end_on_lost_gpus(node: Node, lost: Iterable[Gpu]) -> None:
+    """Kill the attempts whose card is gone. Many programs wait for it for ever."""
+    _end(node, list_attempts_on(node, lost), Cause.GPU_FAILED)
 
 
 def _end(node: Node, found: Iterable[tuple[str, str, str]], cause: Cause) -> None:

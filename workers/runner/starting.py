@@ -28,6 +28,7 @@ from workers.images.cleaning import with_room
 from workers.network import joining
 from workers.runner import names, preparation
 from workers.runner.ending import finish, remove_soon
+from workers.runner.gpu_faults import require_working_gpus
 from workers.runner.health.runner import ALARM
 from workers.runner.job import Job, Steps, attempt_of
 from workers.runner.request import executor_of, request_of
@@ -113,6 +114,7 @@ def _waits_for_folder(job: Job) -> bool:
 
 def _launch(job: Job) -> Execution:
     allocation = job.allocation
+    require_working_gpus(allocation)
     if allocation.declared.volumes:
         SIZES.make_way(allocation)
     unnamed = UnnamedVolumes(allocation)

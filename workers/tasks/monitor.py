@@ -24,26 +24,31 @@ from deployments.lifecycle.notice.lines import line_tell, lines_due
 from deployments.remote.selectors import sites_with_lost_parts
 from node.actors.nonces import purge
 from node.alarm import services as alarms
+from node.machine.rules.hardware import GpuUse
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
 from node.site.selectors import site_address
 from workers.probes.certificates import validity_at, validity_in
-from workers.runner.reconciliation import guarded
+from workers.runner.gpu_faults import GpuWatch
+from workers.runner.reconciliation import end_on_lost_gpus, guarded
 from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)
+GPU_WATCH = GpuWatch()
 
 
 @shared_task
 @alone
 def sample() -> None:
-    """Measure the hardware of this worker's machine, and its use."""
+    """Measure the hardware of this worker's machine and its use, and look for faulty GPUs."""
     try:
         node = local_node()
     except Refusal:
         return  # the site is being prepared; the next turn finds the node
+    uses = map(GpuUse.parse, hardware.record_sample(node).gpus)
     hardware.record_facts(node)
-    hardware.record_sample(node)
+    if lost := GPU_WATCH.review(node, uses):
+        end_on_lost_gpus(node, lost)
 
 
 @shared_task

@@ -14,12 +14,12 @@ from deployments.engine.rules import wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
-from deployments.rules.failures import Cause
+from deployments.rules.failures import Cause, explain
 
 
 def pause_evicted(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Pause the instances whose machine is taken back, on this site or by their provider."""
-    # An update needs a verdict on its new instances, and they have no files to lose yet.
+    """Pause the instances whose machine is taken back, on this site or by their provider, or whose GPU fails."""
+    # An update needs a verdict on its new instances, so those are retired.
     on_trial = {instance.key for instance in facts.on_trial}
     evicted = grouped(facts.instances, lambda instance: _find_eviction_reason(facts, instance))
     evicted.pop("", None)
@@ -37,6 +37,10 @@ def _find_eviction_reason(facts: Facts, instance: Instance) -> str:
         lost_its_turn = instance.evicted and instance.cause == Cause.REFUSED
         if lost_its_turn or instance.cause == Cause.EVICTED:
             return instance.detail or wording.reclaimed(instance.machine)
+        # Before its first run, it has no files that would keep it from another machine.
+        has_run = instance.attempt > 1 or not facts.launching
+        if instance.cause == Cause.GPU_FAILED and instance.bound_to_machine and has_run:
+            return explain(instance.cause, instance.detail)
     if instance.can_pause and instance.machine.reclaimed and not facts.launching:
         return wording.reclaimed(instance.machine)
     return ""

@@ -22,6 +22,8 @@ def may_move(one: Instance) -> bool:
     ended_unasked = one.phase in (Phase.ABORTED, Phase.ENDED_BESIDE, Phase.ENDED)
     if not ended_unasked or one.status is not AllocationStatus.FAILED:
         return False
+    if one.cause == Cause.GPU_FAILED:
+        return True
     if not one.site:
         return one.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
     return one.cause == Cause.LEASE_OVER or (
@@ -36,7 +38,7 @@ def displacement(retired: Iterable[Instance]) -> News | None:
             if one.machine.reclaimed or (one.notice and may_move(one)):
                 return News.EVICTED
             if may_move(one):
-                return News.DISPLACED
+                return News.GPU_FAILED if one.cause == Cause.GPU_FAILED else News.DISPLACED
     return None
 
 
@@ -62,10 +64,16 @@ def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
     if not facts.launching:
         return
     launched = [one for one in facts.instances if one.round == facts.round and not one.retired]
-    who = ", ".join(dict.fromkeys(wording.place_of(facts, one) for one in launched if may_move(one)))
+    lost = (_name_lost_place(facts, instance) for instance in launched if may_move(instance))
+    who = ", ".join(dict.fromkeys(lost))
     if launched and (why := f"{who} was lost before all of it ran" if who else facts.stalled):
         yield Explain(f"asking for bids again: {why}")
         yield from given_up(why, launched)
+
+
+def _name_lost_place(facts: Facts, instance: Instance) -> str:
+    place = wording.place_of(facts, instance)
+    return f"a GPU of {place}" if instance.cause == Cause.GPU_FAILED else place
 
 
 def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -80,7 +88,14 @@ def displaced(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire what has ended because of its place, once nothing else of its ensemble node runs there."""
     movable = [one for one in facts.instances if may_move(one)]
     busy = {(one.node, one.machine.id) for one in facts.active}
-    gone = (one for one in movable if not one.current or (one.node, one.machine.id) not in busy)
+    gone = (
+        instance
+        for instance in movable
+        # The neighbours of a faulty card keep running, and its holder gets another card beside them.
+        if not instance.current
+        or instance.cause == Cause.GPU_FAILED
+        or (instance.node, instance.machine.id) not in busy
+    )
     for why, instances in grouped(gone, lambda one: one.detail).items():
         yield Retire(why, instances)
 

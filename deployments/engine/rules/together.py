@@ -12,7 +12,7 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.lifecycle.allocation.rules.recovery import group_may_restart, group_pauses
-from deployments.rules.failures import OF_THE_MACHINE
+from deployments.rules.failures import OF_THE_MACHINE, Cause
 from deployments.rules.states import AllocationStatus
 
 
@@ -23,6 +23,8 @@ def after_failure(facts: Facts, now: datetime) -> Iterator[Action]:
         copies = _unreplaced(facts, names)
         if not (ended := [one for one in copies if _has_failed(one)]):
             continue
+        if any(copy.cause == Cause.GPU_FAILED and may_move(copy) for copy in copies):
+            continue  # that copy is placed again, and the group follows it
         # Copies that have lost a peer fail, too. A cause of the machine is the real one.
         failed = max(ended, key=lambda one: one.cause in OF_THE_MACHINE)
         spec, failures = facts.version[failed.name].spec, facts.group_failures.get(service, ())

@@ -137,7 +137,9 @@ def _resized(array: Array, request: messages.RetryRequest) -> Given | None:
     for resources in (body["resources"] for body in document["V1"]["allocations"].values()):
         for kind, (member, value) in sizes.items():
             resources[kind] = resources.get(kind, {}) | ({member: value} if value else {})
-        if request.gpus is not None:
+        if isinstance(request.gpus, str):
+            resources["gpus"] = request.gpus
+        elif request.gpus is not None:
             resources["gpus"] = (resources["gpus"][:1] or [{}]) * request.gpus
     return read_given(document)
 

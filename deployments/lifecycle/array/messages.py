@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
@@ -117,7 +117,12 @@ class RetryRequest(ArrayRequest):
     cores: float | None = Field(None, alias="Cores", gt=0, allow_inf_nan=False)
     ram_bytes: int | None = Field(None, alias="RAMBytes", ge=BARE_BYTES_FROM)
     disk_bytes: int | None = Field(None, alias="DiskBytes", ge=BARE_BYTES_FROM)
-    gpus: int | None = Field(None, alias="GPUs", ge=0, le=64)
+    gpus: Annotated[int, Field(ge=0, le=64)] | str | None = Field(
+        None,
+        alias="GPUs",
+        union_mode="left_to_right",
+        description="Another number of the same GPUs, or other ones, such as A100:2.",
+    )
     max_runtime_s: float | None = Field(None, alias="MaxRuntimeSeconds", gt=0, le=RUNTIME_MAX_S)
 
 

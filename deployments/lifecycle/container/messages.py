@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
-from pydantic import Field, ValidationInfo, field_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from deployments.messages import AGREED_SAYS
+from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
 from deployments.spec.formats.answers import GivenPort
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -33,7 +34,11 @@ class ContainerResources(Message):
         return f"{amount}B" if is_size else amount
 
     cpu: Number = Field(0.5, alias="CPU", description='Number of cores, or {"cores": 0.5}.')
-    ram: Number = Field("256MiB", alias="RAM", description='Memory in GiB, or a text with a unit: "512MiB".')
+    ram: Number = Field(
+        "256MiB",
+        alias="RAM",
+        description=f'Memory in GiB, or a text with a unit: "512MiB". With GPUs the default is {RAM_WITH_GPU}.',
+    )
     disk: Number = Field(
         "1GiB", alias="Disk", description='Disk space in GiB, or a text with a unit: "10GB".'
     )
@@ -42,6 +47,12 @@ class ContainerResources(Message):
         alias="GPUs",
         description="One entry for each GPU, as in an ensemble: vendor, model, vram.",
     )
+
+    @model_validator(mode="after")
+    def _default_ram_for_gpus(self) -> Self:
+        if self.gpus and "ram" not in self.model_fields_set:
+            self.ram = RAM_WITH_GPU
+        return self
 
 
 class ContainerPort(Message):

@@ -31,7 +31,7 @@ from node.notice.services import mended, mended_except, notify
 from node.pages.rules.formats import span
 
 AT_ONCE: Final = 500
-MOVES: Final = (News.EVICTED, News.DISPLACED)
+MOVES: Final = (News.EVICTED, News.DISPLACED, News.GPU_FAILED)
 # A line of these kinds with an actor shows that somebody has attended to the deployment.
 ATTENDED: Final = (EventKind.START, EventKind.ALLOCATION, EventKind.UPDATE)
 
@@ -188,6 +188,9 @@ def _move(line: DeploymentEvent) -> Told | None:
         mended(Kind.MUST_MOVE, key=deployment.pk)
     if deployment.stopping or not deployment.launched:
         return None
+    if line.news == News.GPU_FAILED:
+        text = "Its GPU is faulty. It starts again as soon as another one is free."
+        return Told(Kind.MUST_MOVE, deployment.pk, "needs another GPU", text)
     if _waits_for_machine(deployment) and line.news == News.EVICTED:
         text = "The owners of its machine take that back. It keeps its files, and continues there afterwards."
         if until := line.data.get("until"):
@@ -241,5 +244,6 @@ JUDGES: Final[Mapping[News, Callable[[DeploymentEvent], Told | None]]] = {
     News.TURN: _turn,
     News.EVICTED: _move,
     News.DISPLACED: _move,
+    News.GPU_FAILED: _move,
     News.LIMIT: _limit,
 }

@@ -189,7 +189,7 @@ def posted(owner: Identity, data: QueryDict) -> Draft:
             "conflict", f"the template {template.name} has just changed", status=409, hint="choose it again"
         )
     values = {key: data.get(PREFIX + key, "") for key in (*template.defaults, FOLDER)}
-    size = next((one for one in rules.sizes_of(template) if one.key == data.get("size")), None)
+    size = rules.find_size(template, data.get("size", ""))
     if size:
         values |= rules.amounts_in(template, size)
     secrets = tuple(dict.fromkeys(data.getlist("secret")))

@@ -110,7 +110,7 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
     context |= {"summary": planner.summary(draft), "own_only": planner.own_only}
     if draft.mode == FORM:
         places = planner.places(draft) if rules.first_of(draft.template, Kind.NODE) else []
-        context |= {"sizes": planner.sizes(draft), "places": places}
+        context |= {"sizes": planner.sizes(draft), "cards": planner.list_cards(draft), "places": places}
     return context | {"pending": bool(planner.bids.unasked)}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
@@ -14,6 +14,9 @@ from deployments.spec.template.rules import RESOURCES, Field, Kind, Template
 from node.pages.rules.formats import count
 
 CUSTOM: Final = "own"
+NO_GPUS: Final = "0"
+# The key of the size for one kind of card begins with this.
+CARD_PREFIX: Final = "card:"
 AMOUNTS: Final = ("cores", "ram", "disk", "gpus")
 _ONLY_A_SECRET: Final = re.compile(r"(\w+)=\$\{secret:([^{}]+)\}")
 
@@ -45,7 +48,7 @@ class Size:
     cores: int
     ram: int
     disk: int
-    gpus: int = 0
+    gpus: str = NO_GPUS
 
     @property
     def values(self) -> dict[str, str]:
@@ -58,11 +61,13 @@ class Size:
         return f"{count(self.cores, 'core')} · {self.ram} GiB"
 
 
+# All sizes fit the default offer of a PC with 32 GB, and this one also that of a PC with 16 GB.
+GPU_SIZE: Final = Size("gpu", "GPU", 4, 7, 50, gpus="1")
 SIZES: Final = (
     Size("small", "Small", 1, 2, 5),
     Size("medium", "Medium", 4, 8, 20),
-    Size("large", "Large", 8, 32, 100),
-    Size("gpu", "GPU", 4, 16, 50, gpus=1),
+    Size("large", "Large", 8, 14, 100),
+    GPU_SIZE,
 )
 
 
@@ -75,7 +80,22 @@ def amounts_of(template: Template) -> list[Field]:
 def sizes_of(template: Template) -> list[Size]:
     """Return the sizes that the template has the fields for."""
     names = {one.name for one in amounts_of(template)}
-    return [size for size in SIZES if names and (not size.gpus or "gpus" in names)]
+    return [size for size in SIZES if names and (size.gpus == NO_GPUS or "gpus" in names)]
+
+
+def make_card_size(template: Template, card: str) -> Size:
+    """Return the GPU size with one card of a kind, and with at least the template's own memory."""
+    own_ram = template.defaults.get("ram", "")
+    ram = max(GPU_SIZE.ram, int(own_ram) if own_ram.isdecimal() else 0)
+    return replace(GPU_SIZE, key=CARD_PREFIX + card, title=card, ram=ram, gpus=card)
+
+
+def find_size(template: Template, key: str) -> Size | None:
+    """Return the size that somebody has chosen; None for a custom one."""
+    sizes = sizes_of(template)
+    if key.startswith(CARD_PREFIX) and GPU_SIZE in sizes:
+        return make_card_size(template, key.removeprefix(CARD_PREFIX))
+    return next((size for size in sizes if size.key == key), None)
 
 
 def amounts_in(template: Template, size: Size) -> dict[str, str]:

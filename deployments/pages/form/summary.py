@@ -13,6 +13,7 @@ from deployments.given import read_given
 from deployments.pages.editor import translated
 from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
+from deployments.pages.form.cards import CardTile, list_card_tiles
 from deployments.pages.form.draft import Draft
 from deployments.pages.form.many import Many
 from deployments.pages.form.places import (
@@ -214,6 +215,10 @@ class Planner:
             for size in rules.sizes_of(draft.template)
         }
         return [size_offer(size, made, complete=not self.bids.unasked) for size, made in plans.items()]
+
+    def list_cards(self, draft: Draft) -> list[CardTile]:
+        """Return the kinds of GPUs on the machines that have bid for any plan so far."""
+        return list_card_tiles(draft, (bid for made in self._made.values() for bid in made.trial.bids))
 
     def places(self, draft: Draft) -> list[MachineChoice]:
         """Return the machines that the person can choose, those of this site first."""

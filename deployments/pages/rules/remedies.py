@@ -23,6 +23,7 @@ _PASSING: Final = frozenset(
         Cause.NODE_LOST,
         Cause.REFUSED,
         Cause.IDLE_GPUS,
+        Cause.GPU_FAILED,
         Cause.ENGINE_UNREACHABLE,
         Cause.REGISTRY_UNREACHABLE,
     }

@@ -15,8 +15,13 @@ class PoolGpus(Message):
 
     name: str = Field(alias="Name")
     vram_bytes: int = Field(alias="VRAMBytes", description="The memory of each.")
-    free: int = Field(alias="Free", description="Those of which nobody holds any part.")
+    free: int = Field(alias="Free", description="Those that work can have as a whole now.")
     offered: int = Field(alias="Offered")
+    used_by_owner: int = Field(0, alias="UsedByOwner")
+    faulty: int = Field(0, alias="Faulty")
+    driver: str = Field("", alias="Driver")
+    cuda: str = Field("", alias="CUDA", description="The newest version that the driver supports.")
+    compute_capability: str = Field("", alias="ComputeCapability")
 
 
 class PoolMachine(Message):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from django.db.models import QuerySet
+from django.db.models import OuterRef, QuerySet, Subquery
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.placement.bids.services.bid_terms import gpu_kinds
+from deployments.placement.bids.services.bid_terms import count_gpu_kinds
 from deployments.placement.pool.messages import (
     PoolGpus,
     PoolMachine,
@@ -20,11 +20,10 @@ from deployments.placement.pool.messages import (
 )
 from node.hosts.rules.lease import own_term
 from node.hosts.selectors import leader_node
-from node.machine.rules.gpus import subtract_gpus
-from node.machine.rules.resources import Resources
+from node.machine.rules.gpu_state import find_gpu_states
+from node.machine.rules.hardware import GpuUse, GpuUseDocument
 from node.machine.services.balance import account_of
-from node.machine.services.capacity import Spare
-from node.models import Node
+from node.models import Node, UsageSample
 from node.selectors import amount_of, nodes_visible_to, own_site_name
 from node.workers.selectors import away_since, node_state
 
@@ -45,14 +44,16 @@ def pool_of(
 def own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
     """Return the state and the room of these nodes of this site, with a fixed number of queries."""
     now = timezone.now()
-    nodes = list(rows.select_related("onboarding").prefetch_related("reservations").order_by("name"))
+    samples = UsageSample.objects.filter(node=OuterRef("pk")).order_by("-at")
+    sampled = rows.annotate(sampled_gpus=Subquery(samples.values("gpus")[:1]))
+    nodes = list(sampled.select_related("onboarding").prefetch_related("reservations").order_by("name"))
     host = (
         leader_node() if own_term() else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
     )
-    return [_own(node, now, is_host=node == host) for node in nodes]
+    return [_own(node, node.sampled_gpus or (), now, is_host=node == host) for node in nodes]
 
 
-def _own(node: Node, now: datetime, *, is_host: bool) -> PoolMachine:
+def _own(node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, is_host: bool) -> PoolMachine:
     machine = PoolMachine(
         name=node.name,
         peer_id=node.peer_id,
@@ -62,24 +63,16 @@ def _own(node: Node, now: datetime, *, is_host: bool) -> PoolMachine:
         is_host=is_host,
     )
     if hasattr(node, "onboarding"):
-        spare = _spare(node, now)
-        machine.centicores_free, machine.centicores = spare.free.cpu_centicores, spare.offered.cpu_centicores
-        machine.memory_free_bytes, machine.memory_bytes = spare.free.ram_bytes, spare.offered.ram_bytes
-        machine.gpus = [PoolGpus(**kind._asdict()) for kind in gpu_kinds(spare)]
-        if machine.state == "ready" and not (spare.free.cpu_centicores and spare.free.ram_bytes):
+        offered, held = amount_of(node.onboarding, node), account_of(node.reservations.all(), now).held()
+        machine.centicores, machine.memory_bytes = offered.cpu_centicores, offered.ram_bytes
+        machine.centicores_free = max(0, offered.cpu_centicores - held.cpu_centicores)
+        machine.memory_free_bytes = max(0, offered.ram_bytes - held.ram_bytes)
+        uses = map(GpuUse.parse, sampled_gpus)
+        states = find_gpu_states(offered.gpus, uses, held.gpus, node.onboarding.gpu_faults)
+        machine.gpus = [PoolGpus(**kind._asdict()) for kind in count_gpu_kinds(states)]
+        if machine.state == "ready" and not (machine.centicores_free and machine.memory_free_bytes):
             machine.state = "full"
     return machine
-
-
-def _spare(node: Node, now: datetime) -> Spare:
-    """Return what the ledger has free, from rows that were read for all nodes together."""
-    offered, held = amount_of(node.onboarding), account_of(node.reservations.all(), now).held()
-    free = Resources(
-        cpu_centicores=max(0, offered.cpu_centicores - held.cpu_centicores),
-        ram_bytes=max(0, offered.ram_bytes - held.ram_bytes),
-        gpus=subtract_gpus(offered.gpus, held.gpus)[0],
-    )
-    return Spare(free=free, whole=free, offered=offered)
 
 
 def _totals(sites: Sequence[PoolSite]) -> PoolTotals:

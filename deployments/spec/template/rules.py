@@ -11,14 +11,16 @@ import json
 import re
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.limits import shell_words
 from deployments.spec.ensemble.text.editing import json_of
+from deployments.spec.ensemble.text.gpu_shorthand import COUNT_MAX, EXAMPLES, format_gpus, parse_gpus
 from deployments.spec.ensemble.text.placeholders import escape, held, unescape
+from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.formats.entries import is_digest
 from deployments.spec.template.compose.head import Head
 
@@ -26,6 +28,7 @@ MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
 # The categories of fields: those that a size fills in, and those that the page shows under "More options".
 RESOURCES: Final = "resources"
 MORE: Final = "more"
+IMAGE: Final = "image"
 NAMES_SHOWN: Final = 3
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
@@ -65,7 +68,8 @@ class Kind(StrEnum):
 class Field:
     """One field of the form. The names of its members are those of the original's files.
 
-    `example` is shown in an empty field, and is never a value.
+    `example` is shown in an empty field, and is never a value. `requires` has what the template's own image needs of
+    each GPU, such as `min_cuda`.
     """
 
     name: str
@@ -80,6 +84,7 @@ class Field:
     max: float | None = None
     step: float | None = None
     options: tuple[str, ...] = ()
+    requires: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,6 +141,7 @@ def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
         kind = Kind(str(given.get("type") or Kind.TEXT))
         limits = {key: float(given[key]) for key in ("min", "max", "step") if given.get(key) is not None}
         options = tuple(map(str, given.get("options") or ()))
+        requires = tuple((str(key), str(value)) for key, value in dict(given.get("requires") or {}).items())
     except (ValueError, TypeError, OverflowError) as fault:
         raise Refusal("invalid_template", f"{where}: {fault}", hint=f"types: {', '.join(Kind)}") from fault
     default = given.get("default")
@@ -149,13 +155,17 @@ def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
         category=str(given.get("category") or ""),
         required=bool(given.get("required")),
         options=options,
+        requires=requires,
         **limits,
     )
 
 
 def fill(template: Template, values: Mapping[str, str]) -> str:
     """Return the ensemble with these values. Raise Refusal `invalid_value` that names the field."""
-    written = {one.name: written_value(one, values.get(one.name, "")) for one in template.fields}
+    fields = template.fields
+    if values.get(IMAGE, "").strip() != template.defaults.get(IMAGE, ""):
+        fields = tuple(replace(item, requires=()) for item in fields)
+    written = {item.name: written_value(item, values.get(item.name, "")) for item in fields}
     folder = values.get(FOLDER, "") if is_digest(values.get(FOLDER, "")) else ""
     lines = []
     for line in _lines(template.text):
@@ -251,10 +261,7 @@ def written_value(one: Field, value: str) -> str:
             raise wrong_value(one, value, "a port from 1 to 65535")
         return json.dumps([int(port)])
     if one.kind is Kind.GPUS:
-        count = _number(one, value)
-        if not count.is_integer() or count > 64:
-            raise wrong_value(one, value, "a whole number up to 64")
-        return json.dumps([{}] * int(count)) if count else ""
+        return _write_gpus(one, value)
     if one.kind in (Kind.COMMAND, Kind.PATHS):
         return _json(_words(one, value))
     if one.kind is Kind.MOUNTS:
@@ -268,6 +275,15 @@ def written_value(one: Field, value: str) -> str:
     if one.kind is Kind.SELECT and value not in one.options:
         raise wrong_value(one, value, f"one of: {', '.join(one.options)}")
     return _json(value)
+
+
+def _write_gpus(gpu_field: Field, value: str) -> str:
+    try:
+        gpus = parse_gpus(value)
+    except Unclear as fault:
+        raise wrong_value(gpu_field, value, f"up to {COUNT_MAX} GPUs by {EXAMPLES}") from fault
+    _number(gpu_field, str(len(gpus)))  # the template may limit their number
+    return json.dumps([dict(gpu_field.requires) | gpu for gpu in gpus]) if gpus else ""
 
 
 def _words(one: Field, value: str) -> list[str]:
@@ -303,7 +319,7 @@ def _read(one: Field, written: str) -> str | None:
         if not isinstance(found, list) or not found:
             return None
         if one.kind is Kind.GPUS:
-            return str(len(found))
+            return format_gpus(found) if isinstance(found[0], dict) else None
         if one.kind is Kind.PORT:
             return str(found[0])
         if one.kind is Kind.MOUNTS and all(isinstance(item, dict) for item in found):

@@ -15,6 +15,8 @@ from deployments.spec.ensemble.members.root_members import ContractSpec
 from deployments.spec.ensemble.model import EGRESS, NO_EGRESS, PUBLIC_EGRESS, SLEEP_AFTER, AutoscaleSpec
 from deployments.spec.ensemble.names import NODE_NAME
 from deployments.spec.ensemble.problems import Mark, join
+from deployments.spec.ensemble.text.gpu_shorthand import parse_gpus
+from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.ensemble.text.tree import Mapping as Map
 from deployments.spec.ensemble.text.tree import Scalar
 from deployments.spec.ensemble.workload.options import SHARED_NETWORK
@@ -30,7 +32,7 @@ NODE: Final = "node1"
 SAME_NODE: Final = f"give both the same `{OWN}: {{node: NAME}}`, or none"
 RECOVERY: Final = "failure_recovery"
 _OF_SERVICE: Final = frozenset(
-    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period", RECOVERY}
+    {"node", "peer", "location", "spread", "group", "backup", "autoscale", "drain_period", "gpus", RECOVERY}
 )
 _TIMING: Final = (*Timing.members(), SLEEP_AFTER)
 _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
@@ -47,6 +49,7 @@ class PlacementWish:
     backup: Mapping[str, object] = field(default_factory=dict)
     autoscale: Mapping[str, int | str] = field(default_factory=dict)
     drain_period: str = ""
+    gpus: list[dict[str, str]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,9 +116,20 @@ def read_place(service: Section) -> PlacementWish:
         _backup(own),
         _autoscale(own),
         own.text("drain_period"),
+        _read_gpus(own),
     )
     own.rest(known=_OF_SERVICE)
     return found
+
+
+def _read_gpus(own: Section) -> list[dict[str, str]] | None:
+    if not (text := own.text("gpus")):
+        return None
+    try:
+        return parse_gpus(text)
+    except Unclear as fault:
+        own.notes.refuse(own.at("gpus"), own.mark("gpus"), str(fault), "or leave it out")
+        return None
 
 
 def _switch(own: Section, key: str) -> bool:

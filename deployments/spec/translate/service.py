@@ -108,6 +108,8 @@ def read_service(
         aliases=_aliases(service),
         links=_links(service),
     )
+    if found.place.gpus is not None:
+        found.sizing.gpus = found.place.gpus
     if found.sizing.pids:
         found.execution["pids_limit"] = found.sizing.pids
     _note_sharing(service)

@@ -15,6 +15,7 @@ from dmsweb.cli.array.following import Follower, default_folder
 from dmsweb.cli.array.reading import LIST, arrays_table, info, progress_of, tasks_of, tasks_table
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.command_line import invoke
+from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.options import Finite, Seconds, Size
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb, verbs
@@ -122,15 +123,22 @@ def fetch(session: Session, name: str, into: Path | None) -> None:
 @click.option("--cpu", "Cores", type=Finite(), help="Another number of cores for each task.")
 @click.option("--ram", "RAMBytes", type=Size(), help="Another size of memory; a bare number is GiB.")
 @click.option("--disk", "DiskBytes", type=Size(), help="Another size of disk; a bare number is GiB.")
-@click.option("--gpu", "GPUs", type=click.IntRange(0, 64), help="Another number of GPUs.")
+@click.option("--gpu", type=GpuShorthand(), help="Another number or kind of GPUs: 2, 24GB, A100:2.")
 @click.option(
     "--max-runtime", "MaxRuntimeSeconds", type=Seconds(), help="Another time for which a task may run."
 )
 @agreed
 def retry(
-    session: Session, name: str, into: Path | None, waits: bool, yes: bool, **size: float | None
+    session: Session,
+    name: str,
+    into: Path | None,
+    waits: bool,
+    yes: bool,
+    gpu: str | None,
+    **size: float | None,
 ) -> None:
-    asked = {member: value for member, value in size.items() if value is not None}
+    gpus = int(gpu) if gpu and len(gpu) <= 2 and gpu.isdigit() else gpu  # earlier releases take only a number
+    asked = {field: value for field, value in {**size, "GPUs": gpus}.items() if value is not None}
     answer = call_agreed(session, "/dms/node/deployment/array/retry", {"ID": name, **asked}, yes=yes)
     found = answer["Array"]
     said = f"{found['Name']}: {answer['Again']:,} to run again; {progress_of(found)}"

@@ -213,7 +213,9 @@ class Call(Protocol):
     @overload
     def __call__(self, path: Literal["/dms/node/graph"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> GraphResponse: ...
     @overload
-    def __call__(self, path: Literal["/dms/node/hardware/spec", "/dms/node/hardware/usage", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ResourcesResponse: ...
+    def __call__(self, path: Literal["/dms/node/hardware/spec", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> ResourcesResponse: ...
+    @overload
+    def __call__(self, path: Literal["/dms/node/hardware/usage"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> HardwareUsageResponse: ...
     @overload
     def __call__(self, path: Literal["/dms/node/hosts/lead"], payload: Mapping[str, object] | None = ..., *, timeout_s: float | None = ...) -> HandOverResponse: ...
     @overload
@@ -587,7 +589,9 @@ class Helper(Protocol):
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/graph"], payload: Mapping[str, object], *, yes: bool = ...) -> GraphResponse: ...
     @overload
-    def __call__(self, session: object, path: Literal["/dms/node/hardware/spec", "/dms/node/hardware/usage", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object], *, yes: bool = ...) -> ResourcesResponse: ...
+    def __call__(self, session: object, path: Literal["/dms/node/hardware/spec", "/dms/node/resources/allocated", "/dms/node/resources/free", "/dms/node/resources/onboarded"], payload: Mapping[str, object], *, yes: bool = ...) -> ResourcesResponse: ...
+    @overload
+    def __call__(self, session: object, path: Literal["/dms/node/hardware/usage"], payload: Mapping[str, object], *, yes: bool = ...) -> HardwareUsageResponse: ...
     @overload
     def __call__(self, session: object, path: Literal["/dms/node/hosts/lead"], payload: Mapping[str, object], *, yes: bool = ...) -> HandOverResponse: ...
     @overload
@@ -1060,16 +1064,18 @@ FirewallRuleItem = TypedDict("FirewallRuleItem", {"For": str, "Name": str, "Reac
 ForeignContainer = TypedDict("ForeignContainer", {"container_id": str, "name": str, "image": NotRequired[str], "executor": str, "state": str, "since": NotRequired[str | None], "other_node": NotRequired[bool], "cpu_limit_centicores": NotRequired[int | None], "ram_limit_bytes": NotRequired[int | None], "cpu_percent": NotRequired[float | None], "ram_used_bytes": NotRequired[int | None], "seen_at": NotRequired[str]})
 Given = TypedDict("Given", {"path": str, "words": str})
 GivenPort = TypedDict("GivenPort", {"public": int, "private": int, "protocol": str, "address": NotRequired[str], "host": str})
-GpuDocument = TypedDict("GpuDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool]})
+GpuDocument = TypedDict("GpuDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool], "memory": NotRequired[int], "integrated": NotRequired[bool], "driver": NotRequired[str], "cuda": NotRequired[str], "compute_capability": NotRequired[str], "min_memory": NotRequired[int], "min_cuda": NotRequired[str], "min_compute_capability": NotRequired[str]})
 GpuPortion = TypedDict("GpuPortion", {"index": NotRequired[int | None], "model": NotRequired[str], "busy_percent": NotRequired[float | None], "vram_used_bytes": NotRequired[int | None], "vram_used_by_all_bytes": NotRequired[int | None], "vram_granted_bytes": NotRequired[int]})
-GpuUseDocument = TypedDict("GpuUseDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool], "vram_used": NotRequired[int], "busy_percent": NotRequired[float], "temperature_celsius": NotRequired[float], "power_watts": NotRequired[float], "power_limit_watts": NotRequired[float]})
+GpuReport = TypedDict("GpuReport", {"GPU": GpuDocument, "Status": str, "Reason": str})
+GpuUseDocument = TypedDict("GpuUseDocument", {"index": NotRequired[int], "vendor": NotRequired[str], "pci_address": NotRequired[str], "model": NotRequired[str], "vram": NotRequired[int], "uuid": NotRequired[str], "unified": NotRequired[bool], "memory": NotRequired[int], "integrated": NotRequired[bool], "driver": NotRequired[str], "cuda": NotRequired[str], "compute_capability": NotRequired[str], "min_memory": NotRequired[int], "min_cuda": NotRequired[str], "min_compute_capability": NotRequired[str], "vram_used": NotRequired[int], "busy_percent": NotRequired[float], "temperature_celsius": NotRequired[float], "power_watts": NotRequired[float], "power_limit_watts": NotRequired[float], "process_count": NotRequired[int]})
 Grant = TypedDict("Grant", {"id": int, "owner": str, "issuer": str, "subject": str, "action": str, "capabilities": NotRequired[list[str]], "topics": NotRequired[list[str]], "expires_at": str, "revoked_at": NotRequired[str | None], "created_at": str})
 GraphResponse = TypedDict("GraphResponse", {"Vertices": list[VertexDocument], "Edges": list[EdgeDocument]})
 HandOverResponse = TypedDict("HandOverResponse", {"Name": str, "URL": str})
 HandleAddress = TypedDict("HandleAddress", {"host": NotRequired[str], "inbox": NotRequired[str]})
 HandleDocument = TypedDict("HandleDocument", {"id": HandleKey, "did": DidObject, "addr": HandleAddress})
 HandleKey = TypedDict("HandleKey", {"pub": NotRequired[str]})
-HardwareDocument = TypedDict("HardwareDocument", {"hostname": NotRequired[str], "address": NotRequired[str], "system": NotRequired[str], "cpu": NotRequired[CpuDocument], "ram": NotRequired[SizeDocument], "disk": NotRequired[SizeDocument], "gpus": NotRequired[list[GpuDocument]], "notes": NotRequired[list[str]]})
+HardwareDocument = TypedDict("HardwareDocument", {"hostname": NotRequired[str], "address": NotRequired[str], "system": NotRequired[str], "cpu": NotRequired[CpuDocument], "ram": NotRequired[SizeDocument], "disk": NotRequired[SizeDocument], "gpus": NotRequired[list[GpuDocument]], "gpu_driver_problem": NotRequired[str], "notes": NotRequired[list[str]]})
+HardwareUsageResponse = TypedDict("HardwareUsageResponse", {"OK": bool, "Resources": NotRequired[ResourcesDocument], "error": NotRequired[str], "GPUs": NotRequired[list[GpuReport]]})
 Health = TypedDict("Health", {"OK": bool, "Error": str, "Status": str, "Health": str, "Failures": int, "CheckedAt": NotRequired[str]})
 HistoryResponse = TypedDict("HistoryResponse", {"ID": str, "Name": str, "Versions": list[Entry], "Total": int})
 HookAddress = TypedDict("HookAddress", {"ID": str, "Name": str, "Repositories": list[str], "Hook": NotRequired[HookEntry], "Path": str, "Site": str})
@@ -1141,7 +1147,7 @@ NoticeEntry = TypedDict("NoticeEntry", {"ID": int, "Kind": str, "Title": str, "T
 NoticeListResponse = TypedDict("NoticeListResponse", {"Notices": list[NoticeEntry], "Total": int, "Unread": int})
 NoticeReadResponse = TypedDict("NoticeReadResponse", {"Marked": int})
 OffboardResponse = TypedDict("OffboardResponse", {"success": bool, "error": NotRequired[str]})
-OnboardResponse = TypedDict("OnboardResponse", {"success": bool, "error": NotRequired[str], "config": NotRequired[Onboarded]})
+OnboardResponse = TypedDict("OnboardResponse", {"success": bool, "error": NotRequired[str], "config": NotRequired[Onboarded], "notes": NotRequired[list[str]]})
 OnboardStatusResponse = TypedDict("OnboardStatusResponse", {"onboarded": bool, "error": NotRequired[str]})
 Onboarded = TypedDict("Onboarded", {"onboarded_resources": ResourcesDocument})
 OpenOrganisation = TypedDict("OpenOrganisation", {"Name": str, "Asked": bool})
@@ -1206,7 +1212,7 @@ PlannedAction = TypedDict("PlannedAction", {"action": str, "subject": str, "reas
 PlannedNeed = TypedDict("PlannedNeed", {"subject": str, "executor": str, "type": str, "needed": ResourcesView})
 PlannedPlace = TypedDict("PlannedPlace", {"subject": str, "peer": str, "peer_id": str, "site": str, "site_name": str, "cost": float, "terms": dict[str, float], "price": dict[str, str], "compared": list[ComparedPart], "why": Reason, "allocations": list[str], "datasets": list[str], "resources": ResourcesView, "ports": PlannedPorts})
 PlannedPorts = TypedDict("PlannedPorts", {"static": list[int], "dynamic": int})
-PoolGpus = TypedDict("PoolGpus", {"Name": str, "VRAMBytes": int, "Free": int, "Offered": int})
+PoolGpus = TypedDict("PoolGpus", {"Name": str, "VRAMBytes": int, "Free": int, "Offered": int, "UsedByOwner": int, "Faulty": int, "Driver": str, "CUDA": str, "ComputeCapability": str})
 PoolMachine = TypedDict("PoolMachine", {"Name": str, "PeerID": str, "NodeID": str, "State": str, "Why": str, "AwaySince": NotRequired[str], "IsHost": bool, "Location": str, "CenticoresFree": NotRequired[int], "Centicores": NotRequired[int], "MemoryFreeBytes": NotRequired[int], "MemoryBytes": NotRequired[int], "GPUs": list[PoolGpus], "Price": str})
 PoolResponse = TypedDict("PoolResponse", {"Sites": list[PoolSite], "Totals": PoolTotals, "OwnOnly": str})
 PoolSite = TypedDict("PoolSite", {"Name": str, "DID": str, "AnsweredAt": NotRequired[str], "Current": bool, "Why": str, "Machines": list[PoolMachine]})
@@ -1295,7 +1301,7 @@ TemplateSource = TypedDict("TemplateSource", {"Name": str, "Address": str, "Comm
 TemplateView = TypedDict("TemplateView", {"Name": str, "About": str, "Group": str, "Allowances": list[str], "Obstacle": str, "Fields": list[FieldView]})
 TemplatesResponse = TypedDict("TemplatesResponse", {"Templates": list[TemplateView]})
 Termination = TypedDict("Termination", {"allowed": bool, "notice_period": int})
-TermsBody = TypedDict("TermsBody", {"Price": NotRequired[dict[str, str]], "Rates": NotRequired[dict[str, str]], "Load": NotRequired[str], "Speed": NotRequired[str], "Share": NotRequired[str], "Host": NotRequired[str], "ValidUntil": NotRequired[str], "Free": NotRequired[dict[str, str]], "Beside": NotRequired[list[Reason]], "Coordinates": NotRequired[list[str]], "Guests": NotRequired[str], "DefaultRights": NotRequired[bool], "Router": NotRequired[str], "Contract": NotRequired[str], "GPUs": NotRequired[list[list[str]]], "Nonce": NotRequired[int], "Signature": NotRequired[str]})
+TermsBody = TypedDict("TermsBody", {"Price": NotRequired[dict[str, str]], "Rates": NotRequired[dict[str, str]], "Load": NotRequired[str], "Speed": NotRequired[str], "Share": NotRequired[str], "Host": NotRequired[str], "ValidUntil": NotRequired[str], "Free": NotRequired[dict[str, str]], "Beside": NotRequired[list[Reason]], "Coordinates": NotRequired[list[str]], "Guests": NotRequired[str], "DefaultRights": NotRequired[bool], "Router": NotRequired[str], "Contract": NotRequired[str], "GPUs": NotRequired[list[list[str]]], "GPUDetails": NotRequired[list[dict[str, str]]], "Nonce": NotRequired[int], "Signature": NotRequired[str]})
 TimelineEntry = TypedDict("TimelineEntry", {"at": str, "actor": str, "kind": str, "text": str, "data": dict[str, Any]})
 TokenClaims = TypedDict("TokenClaims", {"act": NotRequired[str], "iss": NotRequired[DidObject], "sub": NotRequired[DidObject], "aud": NotRequired[DidObject], "topic": NotRequired[list[str]], "cap": NotRequired[list[str] | None], "nonce": NotRequired[str], "exp": NotRequired[int], "depth": NotRequired[int], "chain": NotRequired[TokenDocument], "sig": NotRequired[str]})
 TokenDocument = TypedDict("TokenDocument", {"dms": TokenClaims})

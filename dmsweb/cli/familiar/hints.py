@@ -52,7 +52,7 @@ INSTEAD = {
     "compose --dry-run": f"write it after the verb: {DMS} compose up --dry-run",
     "compose pull": f"{DMS} apply --pull replaces the services whose image has changed",
     "run --mount": f"{DMS} run -v NAME:/path mounts a volume, and {DMS} run --upload DIR brings a folder",
-    "run --gpus": f"give their number: {DMS} run --gpu 1",
+    "run --gpus": f"give their number, size or model: {DMS} run --gpu 1",
     "run -P": f"name each port: {DMS} run -p 80 publishes it on a free one",
     "wait --for": f"{DMS} deploy --wait and {DMS} start --wait return when the services are up",
 }

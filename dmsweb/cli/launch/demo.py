@@ -161,7 +161,8 @@ def _onboard(session: Session) -> None:
         session.output.log(f"onboarding: 1 core, {ram / (1 << 30):.1f} GiB of memory, {DISK} of disk")
         offer = {"cpu": {"cores": 1}, "ram": {"size": f"{ram >> 20}MiB"}, "disk": {"size": DISK}}
         session.call(
-            "/dms/node/onboarding/onboard", {"NoGPU": True, "Config": {"onboarded_resources": offer}}
+            "/dms/node/onboarding/onboard",
+            {"Provisional": True, "NoGPU": True, "Config": {"onboarded_resources": offer}},
         )
 
 

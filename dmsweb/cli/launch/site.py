@@ -25,6 +25,9 @@ from dmsweb.launch.doctor import backups, examine, firewall, hosts, setups
 from dmsweb.launch.doctor.check import Check, run_checks
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
+from node.machine.rules.gpu_state import GpuState, GpuStatus
+from node.machine.rules.gpus import Gpu
+from node.machine.rules.hardware import GpuUse
 from node.pages.rules.formats import span
 
 DEFAULT_PORT = 8765
@@ -224,6 +227,21 @@ def _firewall_of_site(session: Session) -> Check:
         return Check(firewall.NAME, True, f"the site does not tell: {refusal.detail}")
 
 
+def _read_gpu_states(session: Session) -> list[GpuState] | None:
+    """Return the states of this machine's cards; None unless its running site tells them."""
+    document = control.status(session.home)
+    if not document["ready"] or session.url:
+        return None
+    try:
+        reports = session.call("/dms/node/hardware/usage", {"Node": document["did"]}).get("GPUs") or ()
+    except Refusal:
+        return None
+    cards = ((Gpu.parse(report["GPU"]), report) for report in reports)
+    return [
+        GpuState(gpu, GpuStatus(report["Status"]), report["Reason"], GpuUse(gpu)) for gpu, report in cards
+    ]
+
+
 def _backups_of_site(session: Session) -> Check:
     """Return how the backups of the running site stand."""
     if control.status(session.home)["ready"] and not session.url:
@@ -242,7 +260,8 @@ def _hosts_of_site(session: Session) -> list[Check]:
 
 
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
-def doctor(session: Session) -> None:
+@click.option("--gpu", "compute", is_flag=True, help="Also run a small computation on each free NVIDIA card.")
+def doctor(session: Session, compute: bool) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
     from dmsweb.launch.doctor import trial  # it loads the executor, which the other commands do not need
 
@@ -255,6 +274,7 @@ def doctor(session: Session) -> None:
             "wsl": lambda: setups.check_wsl(session.home),
             "ufw": setups.check_ufw,
             trial.NAME: lambda: trial.check_container(session.home),
+            "gpu_cards": lambda: trial.check_cards(session.home, _read_gpu_states(session), compute=compute),
             firewall.NAME: lambda: _firewall_of_site(session),
             backups.NAME: lambda: _backups_of_site(session),
             "hosts": lambda: _hosts_of_site(session),

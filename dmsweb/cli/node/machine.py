@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cache, partial
 
 import click
 
@@ -15,6 +14,7 @@ from dmsweb.cli.common.output import Output, Table, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
 from dmsweb.cli.common.simple import says
 from node.machine.rules.quantities import show_bytes, show_cores
+from node.pages.rules.formats import count
 
 STORED = ("volumes", "images", "kept_containers")
 
@@ -38,27 +38,17 @@ def _size(bytes_: int) -> str:
     return f"{bytes_ / (1 << 30):.2f} GiB"
 
 
-def _kept_or_half(session: Session, node: str) -> answers.ResourcesDocument:
-    """Return what the node offers now; for a new node half of its cores and memory, and 10 GiB of disk."""
-    if session.call("/dms/node/onboarding/status", about(node))["onboarded"]:
-        return session.call("/dms/node/resources/onboarded", about(node))["Resources"]
-    machine = session.call("/dms/node/hardware/spec", about(node))["Resources"]
-    used = session.call("/dms/node/hardware/usage", about(node))["Resources"]
-    size, free = machine["ram"]["size"], machine["ram"]["size"] - used["ram"]["size"]
-    return {
-        "cpu": {"cores": max(1, machine["cpu"]["cores"] // 2)},
-        "ram": {"size": min(size // 2, free * 9 // 10)},
-        "disk": {"size": min(10 << 30, (machine["disk"]["size"] - used["disk"]["size"]) // 2)},
-        "gpus": [],
-    }
-
-
-@verb("onboard", help="Offer a part of this machine, or change the offer.")
+@verb("onboard", help="Offer a part of this machine, or change the offer. What you leave out stays as it is.")
 @click.option("--cpu", "-C", type=Finite(), help="Number of cores; default: half of them.")
 @click.option("--ram", "-R", help="Memory: 4GiB, 512MiB; a bare number is GiB; default: half of it.")
-@click.option("--disk", "-D", help="Disk for workloads: 20GiB; a bare number is GiB; default: 10GiB.")
 @click.option(
-    "--gpus", "-G", default="", help='GPUs as index:GiB, such as "0:4,1:8"; default: 90 % of each GPU.'
+    "--disk", "-D", help="Disk for workloads: 20GiB; a bare number is GiB; default: half of what is free."
+)
+@click.option(
+    "--gpus",
+    "-G",
+    default="",
+    help='GPUs: "0,1", parts of them in GiB as "0:4,1:8", or "all"; default: all but integrated graphics.',
 )
 @click.option("--no-gpu", "-N", is_flag=True, help="Offer no GPU.")
 @on_node
@@ -66,24 +56,20 @@ def onboard(
     session: Session, cpu: float | None, ram: str | None, disk: str | None, gpus: str, no_gpu: bool, node: str
 ) -> None:
     """Invoke /dms/node/onboarding/onboard. What the caller leaves out stays as it is, or has a default."""
-    known = cache(partial(_kept_or_half, session, node))
-    config = {
-        "onboarded_resources": {
-            "cpu": {"cores": known()["cpu"]["cores"] if cpu is None else cpu},
-            "ram": {"size": f"{known()['ram']['size'] >> 20}MiB" if ram is None else ram},
-            "disk": {"size": f"{known()['disk']['size'] >> 20}MiB" if disk is None else disk},
-        }
-    }
-    request = about(node, {"NoGPU": no_gpu, "GPUs": gpus, "Config": config})
+    amounts = {"cpu": cpu, "ram": ram, "disk": disk}
+    given = {name: value for name, value in amounts.items() if value is not None}
+    request = about(node, {"NoGPU": no_gpu, "GPUs": gpus, **given})
     answer = session.call("/dms/node/onboarding/onboard", request)
     offered = answer["config"]["onboarded_resources"]
 
     def people(out: Output) -> None:
         cpu, memory = show_cores(round(offered["cpu"]["cores"] * 100)), show_bytes(offered["ram"]["size"])
-        gpus = f"{len(gpus)} GPUs" if (gpus := offered.get("gpus") or ()) else "no GPU"
+        gpus = count(len(offered["gpus"]), "GPU") if offered["gpus"] else "no GPU"
         out.line(
             f"onboarded: {cpu}, {memory} of memory, {show_bytes(offered['disk']['size'])} of disk, {gpus}"
         )
+        for note in answer.get("notes") or ():
+            out.line(note)
         out.line(f"{DMS} resources shows how much of it is used")
 
     session.show(answer, people)

@@ -39,7 +39,8 @@ def machines(
 ) -> None:
     out.wide = True  # a price that is cut would mislead
     listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
-    out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), [[one["Why"]] for _, one in listed])
+    notes = [[machine["Why"], *map(_describe_gpus, machine["GPUs"])] for _, machine in listed]
+    out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), notes)
     for site in answer["Sites"]:
         if site["Why"]:
             out.line(f"{site['Name']} does not answer: {site['Why']}")
@@ -51,7 +52,7 @@ def machines(
 
 def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
     told = "CenticoresFree" in machine
-    gpus = (f"{one['Free']} of {one['Offered']} {one['Name']}" for one in machine["GPUs"])
+    gpus = (f"{kind['Free']} of {kind['Offered']} {kind['Name']}" for kind in machine["GPUs"])
     return [
         machine["Name"],
         site["Name"] if site["DID"] else "your site",
@@ -62,6 +63,20 @@ def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
         f"{age(site['AnsweredAt'])} ago" if "AnsweredAt" in site else "",
         machine["Price"] or ("no charge" if told else ""),
     ]
+
+
+def _describe_gpus(kind: answers.PoolGpus) -> str:
+    # A site of an earlier release sends only the memory.
+    details = {
+        "{} GiB": kind["VRAMBytes"] and gib(kind["VRAMBytes"]),
+        "driver {}": kind.get("Driver"),
+        "CUDA {}": kind.get("CUDA"),
+        "compute capability {}": kind.get("ComputeCapability"),
+        "its owner uses {}": kind.get("UsedByOwner"),
+        "{} faulty": kind.get("Faulty"),
+    }
+    known = ", ".join(pattern.format(value) for pattern, value in details.items() if value)
+    return known and f"{kind['Name']}: {known}"
 
 
 def _of(free: str, offered: str) -> str:

@@ -15,6 +15,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
 from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.accounts.consent import machines, own_machines_option
@@ -22,6 +23,7 @@ from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import array_submit, run_array, tell_submitted
 from dmsweb.cli.array.options import Asked, after_options, array_options
 from dmsweb.cli.common.command_line import split_of
+from dmsweb.cli.common.gpu_option import GpuShorthand
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import called
@@ -33,10 +35,10 @@ from dmsweb.cli.files.stdin import Feeder, comes, has_input
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.docker_ways import DockerSize, RunCommand
 from dmsweb.cli.run.schedule import schedule_set, timing_options
-from dmsweb.cli.run.single import Single, variables
+from dmsweb.cli.run.single import CPU, RAM, Single, variables
 from dmsweb.cli.run.watch import EXIT_OURS, Watch
 
-CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
+DISK = "512MiB"
 OF_ITS_OWN = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
 )
@@ -72,9 +74,15 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
     "--entrypoint", default="", metavar="PROGRAM", help="Replace the entrypoint of the image or service."
 )
 @click.option(
-    "--cpu", "--cpus", "cpu", type=Finite(), default=CPU, show_default=True, help="Number of cores."
+    "--cpu",
+    "--cpus",
+    "cpu",
+    type=Finite(),
+    help=f"Number of cores. Default: {CPU}, and with a GPU also the idle ones.",
 )
-@click.option("--ram", default=RAM, show_default=True, help="Memory; a bare number is GiB.")
+@click.option(
+    "--ram", help=f"Memory; a bare number is GiB. Default: {RAM}, or at least {RAM_WITH_GPU} with a GPU."
+)
 @click.option("--memory", "-m", type=DockerSize(), help="Memory as Docker takes it, such as 512m.")
 @click.option(
     "--shm-size", type=DockerSize(), help="Size of /dev/shm, such as 2g. What lies there counts as memory."
@@ -96,7 +104,13 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
     default="",
     help=f"Disk; a bare number is GiB. Default: {DISK}, and room for the uploaded folder.",
 )
-@click.option("--gpu", "gpus", type=click.IntRange(0, 64), default=0, help="Number of GPUs.")
+@click.option(
+    "--gpu",
+    "gpus",
+    type=GpuShorthand(),
+    default="0",
+    help="GPUs by number, memory or model: 2, 24GB, A100:2.",
+)
 @click.option("--name", default="", help="Name of the deployment; default: the command.")
 @click.option(
     "--env",
@@ -213,7 +227,7 @@ def run(
     files: tuple[str, ...],
     no_deps: bool,
     entrypoint: str,
-    ram: str,
+    ram: str | None,
     memory: str | None,
     tty: bool,
     after: dict[str, object],

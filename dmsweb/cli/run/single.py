@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.placeholders import HELD
 from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
 from deployments.spec.ensemble.text.source import decode, read
@@ -20,6 +21,7 @@ NODE: Final = "here"
 LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
 FOLDER: Final = "/work"
+CPU, RAM = 0.5, "256MiB"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,11 +31,11 @@ class Single:
     executor: str
     image: str
     command: Sequence[str]
-    cpu: float
-    ram: str
+    cpu: float | None
+    ram: str | None
     disk: str
     entrypoint: Sequence[str] = ()
-    gpus: int = 0
+    gpus: str = "0"
     environment: Sequence[str] = ()
     ports: Sequence[str] = ()
     volumes: Sequence[str] = ()
@@ -79,17 +81,10 @@ class Single:
         execution |= {name: value for name, value in further.items() if value}
         if self.environment:
             execution["environment"] = [variable(text) for text in self.environment]
-        resources: dict[str, Any] = {
-            "cpu": {"cores": self.cpu},
-            "ram": {"size": self.ram},
-            "disk": {"size": self.disk},
-        }
-        if self.gpus:
-            resources["gpus"] = [{} for _ in range(self.gpus)]
         allocation: dict[str, Any] = {
             "type": "service" if self.sleep_after else "task",
             "executor": self.executor,
-            "resources": resources,
+            "resources": self._make_resources(),
             "execution": execution,
         }
         if self.results:
@@ -105,6 +100,19 @@ class Single:
             "allocations": {ALLOCATION: allocation},
             "nodes": {NODE: node},
         } | ({"sleep_after": f"{self.sleep_after:.0f}s"} if self.sleep_after else {})
+
+    def _make_resources(self) -> dict[str, object]:
+        cpu: dict[str, object] = {"cores": CPU if self.cpu is None else self.cpu}
+        ram = {"size": RAM if self.ram is None else self.ram}
+        resources: dict[str, object] = {"cpu": cpu, "ram": ram, "disk": {"size": self.disk}}
+        if gpus := parse_gpus(self.gpus):
+            resources["gpus"] = gpus
+            # Unless it names its amounts, work with a GPU may use what other work leaves.
+            if self.cpu is None:
+                cpu.update(limit="offer")
+            if self.ram is None:
+                ram.update(size=RAM_WITH_GPU, limit="offer")
+        return resources
 
     def _command_line(self) -> str:
         return " ".join([*([self.image] if self.image else []), *self.command])[:LONGEST_NAME]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import traceback
 from collections.abc import Callable, Mapping, Sequence
@@ -55,7 +56,9 @@ def run_checks(diagnostics: Mapping[str, Diagnostic]) -> list[Check]:
     return checks
 
 
-def tried(command: Sequence[str]) -> str | None:
+def tried(
+    command: Sequence[str], *, timeout_s: float | None = None, variables: Mapping[str, str] | None = None
+) -> str | None:
     """Run a short command; return None if it succeeds, otherwise its error message."""
     try:
         done = subprocess.run(
@@ -63,7 +66,8 @@ def tried(command: Sequence[str]) -> str | None:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=TIMEOUT_S,
+            timeout=timeout_s or TIMEOUT_S,
+            env={**os.environ, **(variables or {})},
             check=False,
         )
     except subprocess.TimeoutExpired:

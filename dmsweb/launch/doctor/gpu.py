@@ -4,36 +4,54 @@ from __future__ import annotations
 
 import os
 import shutil
-from pathlib import Path
 
-from dmsweb.launch.doctor.check import Check, tried
+from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.containers import ask, engine_socket
 from node.machine.rules.engines import Traits
-from node.machine.rules.gpus import NVIDIA_HOOK
+from node.machine.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
 
+NVIDIA_PCI_ID = "0x10de"
 COST = "GPUs of this machine cannot be offered"
 
 
 def toolkit() -> Check:
-    """Say whether containers can use the GPUs of this machine."""
-    if Path("/dev/nvidiactl").exists():
+    """Say whether the GPUs of this machine answer, and how containers get them."""
+    from workers.probes.gpu import read_gpus  # it needs psutil and pynvml
+
+    reading = read_gpus()
+    if problem := reading.driver_problem or "; ".join(reading.card_problems):
+        return Check(
+            "gpu",
+            False,
+            problem,
+            COST,
+            "restart the machine; then repair the driver until nvidia-smi answers",
+        )
+    vendors = {use.gpu.vendor for use in reading.uses if not use.gpu.traits.integrated}
+    if NVIDIA in vendors:
         return _nvidia()
-    if Path("/dev/kfd").exists():
-        ok = os.access("/dev/kfd", os.R_OK | os.W_OK)
-        hint = "" if ok else "add yourself to the groups render and video, then log in again"
-        return Check("gpu", ok, "AMD GPU (/dev/kfd)", "" if ok else COST, hint)
-    cards = [path.name for path in Path("/sys/class/drm").glob("renderD*")]
-    return Check("gpu", True, f"{', '.join(sorted(cards))}, no compute driver" if cards else "no GPU")
+    if _has_nvidia_card():
+        return Check(
+            "gpu",
+            False,
+            "an NVIDIA card without NVIDIA's driver",
+            COST,
+            "install the driver (Debian: nvidia-driver)",
+        )
+    if AMD in vendors and not os.access(get_gpu_root() / "dev/kfd", os.R_OK | os.W_OK):
+        hint = "add yourself to the groups render and video, then log in again"
+        return Check("gpu", False, "AMD GPU, but no access to /dev/kfd", COST, hint)
+    if vendors:
+        return Check("gpu", True, f"{' and '.join(sorted(vendors))} GPU")
+    return Check("gpu", True, "only integrated graphics" if reading.uses else "no GPU")
+
+
+def _has_nvidia_card() -> bool:
+    vendors = get_gpu_root().glob("sys/class/drm/card*/device/vendor")
+    return any(file.read_text().strip() == NVIDIA_PCI_ID for file in vendors)
 
 
 def _nvidia() -> Check:
-    smi = shutil.which("nvidia-smi")
-    if smi:
-        said = tried([smi, "-L"])
-        if said:
-            return Check(
-                "gpu", False, f"NVIDIA driver: {said}", COST, "repair the driver until nvidia-smi answers"
-            )
     try:
         facts = ask(engine_socket(), "/info")
         traits = Traits.of(ask(engine_socket(), "/version"), facts)

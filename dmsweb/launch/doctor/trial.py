@@ -1,46 +1,29 @@
-"""Proves the machine with a real container, which the executor starts with a guest's restrictions.
-
-Unlike the other checks, this one loads the executor and takes seconds, so only the command `doctor` imports it. The
-container has no network: the running site proves its firewall itself.
-"""
+"""The checks that start real containers. They load the executor and take seconds, so only `doctor` imports them."""
 
 from __future__ import annotations
 
-import shutil
-import tempfile
-import time
-import uuid
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from pathlib import Path
+import sys
+from collections.abc import Sequence
 
-from docker.errors import APIError
-
-from deployments.spec.ensemble.model import AllocationType
-from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import NO_NETWORK
 from dmsweb.home import Home
-from dmsweb.launch.doctor.check import Check
-from node.machine.rules.gpus import GpuDocument
-from workers.executors.base import DOCTOR_NODE, LABEL, ExecutorError, State
+from dmsweb.launch.doctor.check import Check, tried
+from node.machine.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
+from node.machine.rules.gpus import NVIDIA, Gpu
+from node.pages.rules.states import word_of
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.executor import DockerExecutor
-from workers.executors.order import ExecutionRequest
-from workers.images.base import REFERENCE
-from workers.storage.volume.folders import mounts
+from workers.executors.docker.nvidia import list_device_ids
+from workers.executors.docker.self_test import VOLUME, TrialError, find_gpu_problem, run_trial_container
+from workers.probes import gpu_compute
+from workers.probes.gpu import gpus
 
 NAME = "container"
-VOLUME = "/data"
-FOLDER_PREFIX = "dms-doctor-trial-"
-IMAGE_LOCK = "base-image.lock"
-TIMEOUT_S = 60.0
-POLL_S = 0.05
-# An older container or folder belongs to a `doctor` that was killed.
-ABANDONED_AFTER_S = 3600.0
-
-
-class TrialError(Exception):
-    """The container did not start, or its script failed. The message is the reason."""
+# The first use of a card starts its driver, which then compiles the kernel.
+COMPUTE_TIMEOUT_S = 60.0
+CARD_COST = "work cannot use this card"
+CARD_HINT = (
+    "restart the machine, and see whether the vendor's own tools work; with SELinux, run "
+    "`setsebool -P container_use_devices on`. The node checks a faulty card again by itself"
+)
 
 
 def check_container(home: Home) -> Check | None:
@@ -50,7 +33,7 @@ def check_container(home: Home) -> Check | None:
         return None
     try:
         run_trial_container(
-            home, f"echo ok > {VOLUME}/file; cat {VOLUME}/file" if engine.is_local else "true"
+            home.root, f"echo ok > {VOLUME}/file; cat {VOLUME}/file" if engine.is_local else "true"
         )
     except TrialError as error:
         hint = f"fix the other findings first; the engine must allow no-new-privileges and mounts below {home.root}"
@@ -59,88 +42,36 @@ def check_container(home: Home) -> Check | None:
     return Check(NAME, True, f"ran with a guest's restrictions and {volume}")
 
 
-def run_trial_container(
-    home: Home,
-    script: str,
-    gpus: Sequence[GpuDocument] = (),
-    *,
-    image: str = REFERENCE,
-    ram_bytes: int = 64 << 20,
-    timeout_s: float = TIMEOUT_S,
-) -> str:
-    """Run a script with `sh -e` in one of the node's own images, and return both output streams. Raise TrialError.
-
-    With a local engine, the container has an empty volume at VOLUME. Only the image stays afterwards.
-    """
-    engine = Engine()
-    try:
-        _remove_abandoned_containers(engine)
-        with _temporary_home(home) as folder:
-            volumes = [{"src": "trial", "mount_destination": VOLUME}] if engine.is_local else []
-            trial_id = uuid.uuid4().hex
-            request = ExecutionRequest(
-                execution_id=trial_id,
-                allocation_id=trial_id,
-                deployment_id=trial_id,
-                attempt=1,
-                node_did=DOCTOR_NODE,
-                owner_did=DOCTOR_NODE,
-                type=AllocationType.SERVICE,  # a task would start a recorder for its output
-                workload=Workload(image=image, cmd=("sh", "-ec", script), network_mode=NO_NETWORK),
-                cpu_centicores=100,
-                ram_bytes=ram_bytes,
-                disk_bytes=1 << 20,
-                gpus=tuple(gpus),
-                mounts=mounts(volumes, home=folder, owner_did=DOCTOR_NODE, allowances=()),
-                work_dir=folder,
-                of_other_site=True,
-                for_other_site=True,
-            )
-            executor = DockerExecutor(DOCTOR_NODE, folder, engine=engine)
-            try:
-                return _run_to_end(executor, request, timeout_s)
-            finally:
-                executor.remove(trial_id)
-    except (ExecutorError, OSError) as error:
-        raise TrialError(str(error)) from error
+def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool) -> list[Check]:
+    """Check each dedicated GPU. `states` are those of the running site, which knows what work holds."""
+    if states is None:
+        uses = gpus()
+        states = find_gpu_states((use.gpu for use in uses), uses)
+    return [_check_card(home, state, compute=compute) for state in states if not state.gpu.traits.integrated]
 
 
-def _run_to_end(executor: DockerExecutor, request: ExecutionRequest, timeout_s: float) -> str:
-    execution = executor.start(request)
-    deadline = time.monotonic() + timeout_s
-    while execution.state in (State.STARTING, State.RUNNING):
-        if time.monotonic() > deadline:
-            raise TrialError(f"the container did not end within {timeout_s:g} s")
-        time.sleep(POLL_S)
-        execution = executor.inspect(request.execution_id)
-    output = b"".join(executor.logs(request.execution_id, stream="both")).decode(errors="replace")
-    if execution.exit_code != 0:
-        reason = "; ".join(output.strip().splitlines()[-3:]) or execution.detail
-        raise TrialError(f"the container ended with code {execution.exit_code}: {reason}")
-    return output
+def _check_card(home: Home, state: GpuState, *, compute: bool) -> Check:
+    gpu = state.gpu
+    findings = [gpu.kind, gpu.traits.summary, word_of(state.status).lower(), state.reason]
+    problem = ""
+    if state.status is GpuStatus.FREE:
+        try:
+            problem = find_gpu_problem(home.root, gpu)
+            findings.append(problem or "a container got it")
+        except TrialError:
+            findings.append("not tried, as no container runs")
+        if compute and not problem and gpu.vendor == NVIDIA:
+            problem = _compute_on(gpu)
+            findings.append(problem or "it computes correctly")
+    name, detail = f"gpu_{gpu.index}", "; ".join(filter(None, findings))
+    if problem or state.status is GpuStatus.FAULTY:
+        return Check(name, False, detail, CARD_COST, CARD_HINT)
+    return Check(name, True, detail)
 
 
-@contextmanager
-def _temporary_home(home: Home) -> Iterator[Path]:
-    """Yield a home for the executor inside that of the site, or where the site's will be created."""
-    work = home.path("work")
-    parent = next(folder for folder in (work, *work.parents) if folder.is_dir())
-    for leftover in parent.glob(f"{FOLDER_PREFIX}*"):
-        with suppress(OSError):
-            if leftover.stat().st_mtime < time.time() - ABANDONED_AFTER_S:
-                shutil.rmtree(leftover)
-    with tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX, dir=parent) as name:
-        # A running site may be building the same image.
-        Path(name, "run").mkdir()
-        with suppress(OSError):
-            Path(name, "run", IMAGE_LOCK).hardlink_to(home.path("run", IMAGE_LOCK))
-        yield Path(name)
-
-
-def _remove_abandoned_containers(engine: Engine) -> None:
-    with engine.errors("listing containers"):
-        client = engine.client()
-        for container in client.containers(all=True, filters={"label": f"{LABEL}.node={DOCTOR_NODE}"}):
-            if container["Created"] < time.time() - ABANDONED_AFTER_S:
-                with suppress(APIError):
-                    client.remove_container(container["Id"], v=True, force=True)
+def _compute_on(gpu: Gpu) -> str:
+    """Return why a small computation fails; empty if it works."""
+    (device,) = list_device_ids([gpu.document()])
+    command = [sys.executable, "-P", "-m", gpu_compute.__name__]
+    problem = tried(command, timeout_s=COMPUTE_TIMEOUT_S, variables={"CUDA_VISIBLE_DEVICES": device})
+    return f"a computation failed: {problem}" if problem else ""

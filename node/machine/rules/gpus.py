@@ -1,4 +1,4 @@
-"""GPUs: their identity, which one satisfies which demand, and which one is assigned.
+"""GPUs, portions of them and demands for them: their identity, their traits and their JSON.
 
 A GPU is known by its UUID, else its PCI address, else vendor, model and index. A demand that names none of
 these matches any GPU of the vendor, model and VRAM it asks for. A demand without VRAM asks for a whole GPU.
@@ -9,17 +9,23 @@ memory of its own: what it uses is taken from the machine's.
 
 from __future__ import annotations
 
+import math
+import os
 import re
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, Final, TypedDict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate
+from pathlib import Path
+from typing import Any, Final, TypedDict, cast
 
-from capabilities.rules.refusal import Reason
-from node.machine.rules.quantities import show_bytes
+from capabilities.rules.numbers import NUMBERS
+from node.machine.rules.quantities import GIB
 
 # The program of NVIDIA's container toolkit that an engine calls for containers with GPUs.
 NVIDIA_HOOK: Final = "nvidia-container-runtime-hook"
+NVIDIA, AMD, INTEL = "NVIDIA", "AMD/ATI", "Intel"
+# People write VRAM in GiB with two decimals, so an offer may miss its upper bound by this much.
+VRAM_ROUNDING_BYTES: Final = GIB // 100
 _PCI = re.compile(r"(?:([0-9a-f]{1,8}):)?([0-9a-f]{2}:[0-9a-f]{2}\.[0-7])")
 
 
@@ -33,12 +39,37 @@ class GpuDocument(TypedDict, total=False):
     vram: int
     uuid: str
     unified: bool
+    memory: int
+    integrated: bool
+    driver: str
+    cuda: str
+    compute_capability: str
+    min_memory: int
+    min_cuda: str
+    min_compute_capability: str
+
+
+@dataclass(frozen=True, slots=True)
+class GpuTraits:
+    """The measured properties of a whole card. `cuda` is the newest version that its driver supports."""
+
+    memory_bytes: int = 0
+    integrated: bool = False
+    driver: str = ""
+    cuda: str = ""
+    compute_capability: str = ""
+
+    @property
+    def summary(self) -> str:
+        """The known versions, for people."""
+        versions = {"driver": self.driver, "CUDA": self.cuda, "compute capability": self.compute_capability}
+        return ", ".join(f"{name} {version}" for name, version in versions.items() if version)
 
 
 @dataclass(frozen=True, slots=True)
 class Gpu:
     """A GPU, a portion of one, or a demand for one. `vram_bytes` 0 in a demand: the whole GPU. `unified`: its VRAM is
-    memory of the machine."""
+    memory of the machine. Only demands have the fields `min_*`."""
 
     index: int | None = None
     vendor: str = ""
@@ -47,6 +78,11 @@ class Gpu:
     pci_address: str = ""
     vram_bytes: int = 0
     unified: bool = False
+    min_memory_bytes: int = 0
+    min_cuda: str = ""
+    min_compute_capability: str = ""
+    # A driver update must not make a granted portion differ from the offer that it was cut from.
+    traits: GpuTraits = field(default=GpuTraits(), compare=False)
 
     def __post_init__(self) -> None:
         if self.vram_bytes < 0:
@@ -75,11 +111,32 @@ class Gpu:
         mark = self.uuid or self.pci_address or ("" if self.index is None else f"#{self.index}")
         return f"{self.kind} {mark}".strip()
 
+    @property
+    def label(self) -> str:
+        """The name of a card among those of its machine."""
+        return f"GPU {self.index} ({self.kind})"
+
+    @property
+    def is_offered_whole(self) -> bool:
+        """Whether this offer has as much of its card as an owner can offer."""
+        most_bytes = self.traits.memory_bytes * NUMBERS.onboard_max_percent // 100
+        return 0 < most_bytes <= self.vram_bytes + VRAM_ROUNDING_BYTES
+
+    @property
+    def capacity_bytes(self) -> int:
+        """The largest demand that this offer meets. Drivers report a little less than the size on the card's box."""
+        if not self.is_offered_whole:
+            return self.vram_bytes
+        size_gib = self.traits.memory_bytes / GIB
+        # On server cards such as the L4, error correction takes a sixteenth.
+        with_ecc_gib = round(size_gib * 16 / 15, 1)
+        return math.ceil(size_gib if with_ecc_gib % 8 else with_ecc_gib) * GIB
+
     def satisfied_by(self, other: Gpu) -> bool:
         """Say whether `other` is the GPU, or a GPU of the kind, that this demand names. VRAM does not count."""
         if self.vendor and vendor_name(self.vendor) != vendor_name(other.vendor):
             return False
-        if self.model and self.model.lower() not in other.model.lower():
+        if self.model and not matches_model(self.model, other.kind):
             return False
         if self.uuid and other.uuid:
             return self.uuid.lower() == other.uuid.lower()
@@ -99,7 +156,18 @@ class Gpu:
             "vram": self.vram_bytes,
             "uuid": self.uuid,
         }
-        return document | ({"unified": True} if self.unified else {})
+        optional = {
+            "unified": self.unified,
+            "memory": self.traits.memory_bytes,
+            "integrated": self.traits.integrated,
+            "driver": self.traits.driver,
+            "cuda": self.traits.cuda,
+            "compute_capability": self.traits.compute_capability,
+            "min_memory": self.min_memory_bytes,
+            "min_cuda": self.min_cuda,
+            "min_compute_capability": self.min_compute_capability,
+        }
+        return document | cast("GpuDocument", {name: value for name, value in optional.items() if value})
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Gpu:
@@ -113,12 +181,47 @@ class Gpu:
             pci_address=str(document.get("pci_address") or ""),
             vram_bytes=int(document.get("vram", document.get("vram_bytes")) or 0),
             unified=bool(document.get("unified")),
+            min_memory_bytes=int(document.get("min_memory") or 0),
+            min_cuda=str(document.get("min_cuda") or ""),
+            min_compute_capability=str(document.get("min_compute_capability") or ""),
+            traits=GpuTraits(
+                memory_bytes=int(document.get("memory") or 0),
+                integrated=bool(document.get("integrated")),
+                driver=str(document.get("driver") or ""),
+                cuda=str(document.get("cuda") or ""),
+                compute_capability=str(document.get("compute_capability") or ""),
+            ),
         )
 
     def sort_key(self) -> tuple[Any, ...]:
         """Return the canonical order of a list of GPUs."""
         index = -1 if self.index is None else self.index
         return (index, self.vendor, self.model, self.uuid, self.pci_address, self.vram_bytes)
+
+
+def get_gpu_root() -> Path:
+    """Return the folder below which GPU drivers have their files in dev, proc, sys and etc."""
+    return Path(os.environ.get("DMS_GPU_ROOT") or "/")
+
+
+def matches_model(wanted: str, model: str) -> bool:
+    """Say whether a model has all wanted words. `RTX4090` matches `RTX 4090`, but `L4` does not match `L40S`."""
+    words, wanted_words = _split_words(model), _split_words(wanted)
+    # A full name, as on the form's tiles, does not mean the card's Ti or Laptop variant.
+    if wanted_words[:2] == ["nvidia", "geforce"] and any(map(str.isdecimal, wanted_words)):
+        return wanted_words == words
+    phrases = {phrase for start in range(len(words)) for phrase in accumulate(words[start:])}
+    return phrases.issuperset(wanted_words or [wanted])
+
+
+def _split_words(text: str) -> list[str]:
+    return re.findall(r"[^\W_]+", text.lower())
+
+
+def parse_version(text: str) -> tuple[int, int]:
+    """Return the major and minor number of a version such as `12` or `12.4.1`; zeros for other text."""
+    match = re.match(r"([0-9]{1,4})(?:\.([0-9]{1,4}))?", text)
+    return (int(match[1]), int(match[2] or 0)) if match else (0, 0)
 
 
 def pci_name(text: str) -> str:
@@ -137,132 +240,7 @@ def vendor_name(text: str) -> str:
     """Return NVIDIA, AMD/ATI or Intel for any text that contains one of their names; else the text itself."""
     upper = text.upper()
     if "NVIDIA" in upper:
-        return "NVIDIA"
+        return NVIDIA
     if "AMD" in upper or "ATI" in upper:
-        return "AMD/ATI"
-    return "Intel" if "INTEL" in upper else text
-
-
-def add_gpus(left: Sequence[Gpu], right: Sequence[Gpu]) -> tuple[Gpu, ...]:
-    """Return the sum of two lists. VRAM of the same GPU is added; demands for any GPU or for a whole one stay
-    separate."""
-    portions: dict[tuple[str, ...], Gpu] = {}
-    apart: list[Gpu] = []
-    for gpu in sorted((*left, *right), key=Gpu.sort_key):
-        if not gpu.identity or not gpu.vram_bytes:
-            apart.append(gpu)
-        elif (known := portions.get(gpu.identity)) is not None:
-            portions[gpu.identity] = replace(known, vram_bytes=known.vram_bytes + gpu.vram_bytes)
-        else:
-            portions[gpu.identity] = gpu
-    return ordered((*portions.values(), *apart))
-
-
-def subtract_gpus(
-    left: Sequence[Gpu], right: Sequence[Gpu], total: Sequence[Gpu] = ()
-) -> tuple[tuple[Gpu, ...], tuple[Reason, ...]]:
-    """Subtract `right` from `left`. Return the rest, and a reason for each part that is missing.
-
-    Exact matches are taken first, then portions of the same GPU, then any GPU of the demanded kind.
-    """
-    have = list(left)
-    open_demands: list[Gpu] = []
-    for gpu, count in Counter(right).items():
-        for _ in range(count):
-            if gpu in have:
-                have.remove(gpu)
-            else:
-                open_demands.append(gpu)
-    by_kind: list[Gpu] = []
-    for gpu in open_demands:
-        same = [other for other in have if gpu.identity and other.identity == gpu.identity]
-        holder = next(
-            (other for other in same if gpu.vram_bytes and other.vram_bytes >= gpu.vram_bytes), None
-        )
-        if holder is None:
-            by_kind.append(gpu)
-        else:
-            have.remove(holder)
-            have.extend(_rest(holder, gpu.vram_bytes))
-    chosen, reasons = match_gpus(by_kind, have, total)
-    for portion, holder in chosen:
-        have.remove(holder)
-        have.extend(_rest(holder, portion.vram_bytes))
-    return ordered(have), reasons
-
-
-def _rest(holder: Gpu, taken_bytes: int) -> list[Gpu]:
-    rest = holder.vram_bytes - taken_bytes
-    return [replace(holder, vram_bytes=rest)] if rest else []
-
-
-def match_gpus(
-    wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = (), former: Sequence[Gpu] = ()
-) -> tuple[list[tuple[Gpu, Gpu]], tuple[Reason, ...]]:
-    """Give each demand a GPU of its own; return (portion, free GPU it is cut from) in the order of `wanted`.
-
-    `total`: the GPUs when nobody uses them. A demand for a whole GPU gets one only when all its VRAM is free.
-
-    This is a maximum matching: a demand for any GPU never takes the only one that another demand can use. Among GPUs
-    that fit, a `former` one is taken, or else the one with the least free VRAM, so that large ones stay whole.
-    """
-    whole = {gpu.identity: gpu.vram_bytes for gpu in total if gpu.identity}
-
-    def fits(demand: Gpu, gpu: Gpu) -> bool:
-        if not demand.satisfied_by(gpu):
-            return False
-        if demand.vram_bytes:
-            return gpu.vram_bytes >= demand.vram_bytes
-        return gpu.vram_bytes == whole.get(gpu.identity, gpu.vram_bytes)
-
-    had = {gpu.identity for gpu in former}
-    ranked = sorted(
-        range(len(free)),
-        key=lambda slot: (free[slot].identity not in had, free[slot].vram_bytes, free[slot].sort_key()),
-    )
-    taken: dict[int, int] = {}
-
-    def place(demand: int, tried: set[int]) -> bool:
-        for slot in ranked:
-            if slot in tried or not fits(wanted[demand], free[slot]):
-                continue
-            tried.add(slot)
-            if slot not in taken or place(taken[slot], tried):
-                taken[slot] = demand
-                return True
-        return False
-
-    # Whole GPUs and large portions first: a smaller demand never pushes a larger one out.
-    order = sorted(range(len(wanted)), key=lambda i: (wanted[i].vram_bytes != 0, -wanted[i].vram_bytes, i))
-    missing = [demand for demand in order if not place(demand, set())]
-    slots = {demand: slot for slot, demand in taken.items()}
-    pairs = [
-        (replace(free[slot], vram_bytes=wanted[demand].vram_bytes or free[slot].vram_bytes), free[slot])
-        for demand, slot in sorted(slots.items())
-    ]
-    return pairs, tuple(_missing(wanted[demand], free) for demand in sorted(missing))
-
-
-def _missing(demand: Gpu, free: Sequence[Gpu]) -> Reason:
-    size = f"{show_bytes(demand.vram_bytes)} of VRAM" if demand.vram_bytes else "the whole GPU"
-    kind = [gpu for gpu in free if demand.satisfied_by(gpu)]
-    listed = "; ".join(f"{gpu.name}: {show_bytes(gpu.vram_bytes)}" for gpu in kind or free) or "no GPU"
-    return Reason(
-        check="gpus",
-        path="gpus",
-        message=f"no free GPU matches {demand.name}, {size}"
-        if kind
-        else f"this machine has no {demand.name}",
-        needed=f"{demand.name}, {size}",
-        available=listed,
-        hint="ask for less VRAM or fewer GPUs"
-        if kind
-        else "leave out vendor, model or identity, or name one of these"
-        if free
-        else "ask for no GPU, or add a machine that has one",
-    )
-
-
-def ordered(gpus: Iterable[Gpu]) -> tuple[Gpu, ...]:
-    """Return the GPUs in canonical order."""
-    return tuple(sorted(gpus, key=Gpu.sort_key))
+        return AMD
+    return INTEL if "INTEL" in upper else text

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self, TypedDict, cast
 
@@ -22,6 +22,7 @@ class GpuUseDocument(GpuDocument, total=False):
     temperature_celsius: float
     power_watts: float
     power_limit_watts: float
+    process_count: int
 
 
 class HardwareDocument(TypedDict, total=False):
@@ -34,6 +35,7 @@ class HardwareDocument(TypedDict, total=False):
     ram: SizeDocument
     disk: SizeDocument
     gpus: list[GpuDocument]
+    gpu_driver_problem: str
     notes: list[str]
 
 
@@ -58,11 +60,22 @@ class HardwareFacts:
     ram_bytes: int = 0
     disk_bytes: int = 0
     gpus: tuple[Gpu, ...] = ()
+    gpu_driver_problem: str = ""
     notes: tuple[str, ...] = ()
 
     def resources(self) -> Resources:
         """Return the hardware as resources."""
         return Resources(self.cpu_centicores, self.ram_bytes, self.disk_bytes, self.gpus, self.cpu)
+
+    @property
+    def dedicated_gpus(self) -> tuple[Gpu, ...]:
+        """The GPUs without the graphics of the processor."""
+        return tuple(gpu for gpu in self.gpus if not gpu.traits.integrated)
+
+    def refresh_gpus(self, stored: Iterable[Gpu]) -> tuple[Gpu, ...]:
+        """Return stored portions with the present traits of their cards. A card that is gone keeps its last ones."""
+        traits = {gpu.identity: gpu.traits for gpu in self.gpus}
+        return tuple(replace(gpu, traits=traits.get(gpu.identity, gpu.traits)) for gpu in stored)
 
     def document(self) -> HardwareDocument:
         """Return the facts as JSON."""
@@ -71,6 +84,7 @@ class HardwareFacts:
             "address": self.address,
             "system": self.system,
             **self.resources().document(),
+            "gpu_driver_problem": self.gpu_driver_problem,
             "notes": list(self.notes),
         }
 
@@ -87,11 +101,18 @@ class HardwareFacts:
             ram_bytes=amount.ram_bytes,
             disk_bytes=amount.disk_bytes,
             gpus=amount.gpus,
+            gpu_driver_problem=str(document.get("gpu_driver_problem") or ""),
             notes=tuple(document.get("notes") or ()),
         )
 
 
-GPU_FIGURES: Final = ("busy_percent", "temperature_celsius", "power_watts", "power_limit_watts")
+GPU_FIGURES: Final = (
+    "busy_percent",
+    "temperature_celsius",
+    "power_watts",
+    "power_limit_watts",
+    "process_count",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +128,7 @@ class GpuUse:
     temperature_celsius: float | None = None
     power_watts: float | None = None
     power_limit_watts: float | None = None
+    process_count: int | None = None
 
     @property
     def vram_free_bytes(self) -> int:

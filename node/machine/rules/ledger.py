@@ -11,9 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, TypedDict, cast
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from node.machine.rules.gpus import match_gpus, shared_bytes
+from node.machine.rules.gpu_choice import GpuSupply
+from node.machine.rules.gpu_shortage import explain_gpu_shortage
+from node.machine.rules.gpu_state import GpuState
+from node.machine.rules.gpus import shared_bytes
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import (
     Gpu,
@@ -81,12 +85,13 @@ class Granted:
 class Headroom:
     """The free resources of the machine. None: unknown, and therefore not checked.
 
-    `gpu_vram_bytes` maps a GPU's identity to its free VRAM.
+    `gpu_vram_bytes` maps a GPU's identity to its free VRAM. `gpu_states` has every offered card.
     """
 
     ram_bytes: int | None = None
     disk_bytes: int | None = None
     gpu_vram_bytes: Mapping[tuple[str, ...], int] = field(default_factory=dict)
+    gpu_states: tuple[GpuState, ...] = ()
 
 
 UNKNOWN: Final = Headroom()
@@ -113,6 +118,7 @@ class LedgerView:
     `images`: the disk space in container images that the site has pulled. `spare_bytes`: the part of `free` that is
     still in unused images, which the node deletes when it needs their room. `over_ram_bytes`: the memory that workloads
     use beyond their reservations, and lose to new ones. `kept_containers`: the files in ended containers that stay.
+    `hardware`: all that the machine has, offered or not.
     """
 
     onboarded: Resources
@@ -125,11 +131,17 @@ class LedgerView:
     spare_bytes: int = 0
     over_ram_bytes: int = 0
     kept_containers: Resources = NOTHING
+    hardware: Resources = NOTHING
 
     @property
     def stored_bytes(self) -> int:
         """The disk space that is held without a line: by volumes, images and kept containers."""
         return sum(getattr(self, name).disk_bytes for name in STORED)
+
+    @property
+    def held_gpus(self) -> tuple[Gpu, ...]:
+        """The portions that are committed or allocated."""
+        return (*self.committed.gpus, *self.allocated.gpus)
 
     def view(self) -> LedgerDocument:
         """Return the form that the command line and the REST API show."""
@@ -174,20 +186,45 @@ def decide(
     }
     total = sum_of([replace(amount, gpus=()) for amount in given.values()])
     short = [_beside_data(gap, view) for gap in quantity_gaps(view.free, total)]
-    reasons.update(dict.fromkeys(_for_good([*short, *machine_gaps(headroom, total)], view.onboarded, total)))
+    short += machine_gaps(headroom, total)
+    reasons.update(dict.fromkeys(_mark_lasting_gaps(short, view, headroom, total)))
     reasons.update(dict.fromkeys(missing))
     if reasons:
         raise Shortage(tuple(reasons))
     return given
 
 
-def _for_good(gaps: Sequence[Reason], offer: Resources, need: Resources) -> list[Reason]:
-    """Return the gaps. Those that neither waiting nor deleting can close say so in their hint."""
-    most = {gap.path: gap.available for gap in quantity_gaps(offer, need)}
-    return [
-        replace(gap, hint=f"{TOO_SMALL}: ask for {most[gap.path]} or less") if gap.path in most else gap
-        for gap in gaps
-    ]
+def _mark_lasting_gaps(
+    gaps: Sequence[Reason], view: LedgerView, headroom: Headroom, need: Resources
+) -> list[Reason]:
+    """Return the gaps. Those that neither waiting nor deleting can close say whether a larger offer would."""
+    if not gaps:
+        return []
+    disk_bytes = view.hardware.disk_bytes
+    if headroom.disk_bytes is not None:
+        disk_bytes = min(disk_bytes, headroom.disk_bytes)
+    largest_offer = Resources(
+        view.hardware.cpu_centicores,
+        view.hardware.ram_bytes * NUMBERS.onboard_max_percent // 100,
+        disk_bytes * NUMBERS.onboard_max_percent // 100,
+    )
+    beyond_offer = {gap.path: gap for gap in quantity_gaps(view.onboarded, need)}
+    beyond_machine = {gap.path for gap in quantity_gaps(largest_offer, need)}
+
+    def mark(gap: Reason) -> Reason:
+        lasting = beyond_offer.get(gap.path)
+        if lasting is None:
+            return gap
+        ask_less = f"ask for {lasting.available} or less"
+        if gap.path in beyond_machine:
+            return replace(gap, hint=f"{TOO_SMALL}: {ask_less}")
+        return replace(
+            gap,
+            message=f"{gap.message}; the machine has enough, but its offer does not",
+            hint=f"its owner can offer more with {DMS} machines onboard --{lasting.check}; or {ask_less}",
+        )
+
+    return [mark(gap) for gap in gaps]
 
 
 def _with_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
@@ -261,7 +298,7 @@ def resuming(view: LedgerView, headroom: Headroom, own_bytes: int) -> tuple[Ledg
 
 def emptied(view: LedgerView) -> LedgerView:
     """Return the ledger as if nothing were committed, allocated or stored."""
-    return LedgerView(view.onboarded, NOTHING, NOTHING, view.onboarded)
+    return LedgerView(view.onboarded, NOTHING, NOTHING, view.onboarded, hardware=view.hardware)
 
 
 def set_aside(
@@ -317,27 +354,25 @@ def _portion_gpus(
     if any(item.former_gpus for item in items):
         tries.insert(0, (items, True))
     for order, prefers in tries:
-        free = [_usable(gpu, headroom) for gpu in view.free.gpus]
+        supply = GpuSupply(
+            offered={gpu.identity: gpu for gpu in view.onboarded.gpus},
+            unreserved=list(view.free.gpus),
+            unused_bytes=dict(headroom.gpu_vram_bytes),
+            states={state.gpu.identity: state for state in headroom.gpu_states},
+        )
         portions: dict[str, tuple[Gpu, ...]] = {}
         missing = ()
         for item in order:
-            former = item.former_gpus if prefers else ()
-            pairs, gaps = match_gpus(item.resources.gpus, free, view.onboarded.gpus, former)
-            missing += gaps
-            portions[item.allocation_id] = tuple(portion for portion, _ in pairs)
-            for portion, holder in pairs:
-                free.remove(holder)
-                if holder.vram_bytes > portion.vram_bytes:
-                    free.append(replace(holder, vram_bytes=holder.vram_bytes - portion.vram_bytes))
+            if not (wanted := item.resources.gpus):
+                continue
+            chosen = supply.choose(wanted, item.former_gpus if prefers else ())
+            if len(chosen) < len(wanted):
+                missing += (explain_gpu_shortage(wanted, supply, view.hardware.gpus),)
+            supply.take(chosen)
+            portions[item.allocation_id] = tuple(chosen)
         if not missing:
             return portions, ()
     return {}, missing
-
-
-def _usable(gpu: Gpu, headroom: Headroom) -> Gpu:
-    """Return the GPU with the VRAM that is free in the ledger and on the machine."""
-    real = headroom.gpu_vram_bytes.get(gpu.identity, gpu.vram_bytes)
-    return replace(gpu, vram_bytes=min(gpu.vram_bytes, real))
 
 
 def duplicate_reasons(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:

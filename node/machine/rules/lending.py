@@ -175,4 +175,5 @@ def _less(headroom: Headroom, amount: Resources) -> Headroom:
         None if headroom.ram_bytes is None else max(0, headroom.ram_bytes - amount.ram_bytes),
         None if headroom.disk_bytes is None else max(0, headroom.disk_bytes - amount.disk_bytes),
         {key: max(0, size - vram.get(key, 0)) for key, size in headroom.gpu_vram_bytes.items()},
+        headroom.gpu_states,
     )

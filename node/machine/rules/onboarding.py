@@ -2,23 +2,25 @@
 
 Cores: from 1 to all of the machine. RAM and the VRAM of each GPU: 10 % to 90 %. Disk: from 1 GiB to 90 % of what is
 free where work is stored. All of it must be free on the machine now, and cover what is committed and allocated.
+An amount that stays as it is need not be free again, and a whole card is offered whatever its owner does with it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 from capabilities.rules.refusal import Reason, Refusal
-from node.machine.rules.gpus import Gpu, ordered
+from node.machine.rules.gpu_arithmetic import sort_gpus
+from node.machine.rules.gpus import VRAM_ROUNDING_BYTES, Gpu
 from node.machine.rules.hardware import HardwareFacts
-from node.machine.rules.ledger import Headroom, machine_gaps
-from node.machine.rules.quantities import parse_bytes, parse_centicores, show_bytes, show_cores
+from node.machine.rules.ledger import NOTHING, Headroom, machine_gaps
+from node.machine.rules.quantities import GIB, parse_bytes, parse_centicores, show_bytes, show_cores
 from node.machine.rules.resources import Resources, Shortage, subtract
 
-# People write VRAM in GiB with two decimals. What this rounding adds to the upper bound is taken off again.
-VRAM_ROUNDING_BYTES = (1 << 30) // 100
+ALL_GPUS: Final = "all"
+MIB: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +39,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The amounts that an owner asks to offer. `gpus` None: every GPU of the machine at the upper bound."""
+    """The amounts that an owner asks to offer. `gpus` None: every dedicated GPU at the upper bound."""
 
     cpu_centicores: int
     ram_bytes: int
@@ -46,16 +48,29 @@ class Offer:
     no_gpu: bool = False
 
 
+def make_default_offer(
+    facts: HardwareFacts, limits: Limits, *, ram_free_bytes: int, disk_free_bytes: int
+) -> Offer:
+    """Return a first offer: half of the cores, the memory and the free disk, and the dedicated GPUs."""
+    ram_bytes = min(facts.ram_bytes // 2, ram_free_bytes * limits.max_percent // 100)
+    return Offer(
+        max(limits.min_centicores, facts.cpu_centicores // 200 * 100),
+        max(limits.bounds(facts.ram_bytes)[0], ram_bytes // MIB * MIB),
+        max(limits.min_disk_bytes, disk_free_bytes // 2 // GIB * GIB),
+    )
+
+
 def read_offer(
-    resources: Mapping[str, Any], gpus_text: str, no_gpu: bool, facts: HardwareFacts
+    resources: Mapping[str, Any], gpus_text: str, no_gpu: bool, facts: HardwareFacts, base: Offer
 ) -> tuple[Offer, tuple[Reason, ...]]:
     """Return the offer in an onboard request and a reason for each part that cannot be read.
 
     `resources` is the original's object: `cpu.cores`, `ram.size`, `disk.size` (a number is GiB, a text may carry a
-    unit), `gpus`. `gpus_text` is `index:VRAM,index:VRAM` in GiB; an index alone offers 90 %.
+    unit), `gpus`. `gpus_text` is `index:VRAM,index:VRAM` in GiB, or `all`; an index alone offers the whole card.
+    Anything that is left out is taken from `base`.
     """
     reasons: list[Reason] = []
-    values: dict[str, int] = {}
+    values = {"cpu.cores": base.cpu_centicores, "ram.size": base.ram_bytes, "disk.size": base.disk_bytes}
     for path, read in (
         ("cpu.cores", parse_centicores),
         ("ram.size", parse_bytes),
@@ -64,9 +79,8 @@ def read_offer(
         part, name = path.split(".")
         value = (resources.get(part) or {}).get(name)
         try:
-            if value is None:
-                raise ValueError(f"{path} is missing")
-            values[path] = read(value, path)
+            if value is not None:
+                values[path] = read(value, path)
         except ValueError as error:
             reasons.append(_unreadable(path, error))
     gpus: tuple[Gpu, ...] | None = None
@@ -75,15 +89,15 @@ def read_offer(
         reasons.append(_unreadable("gpus", ValueError("NoGPU and GPUs exclude each other")))
     elif no_gpu:
         gpus = ()
-    elif gpus_text or listed:
+    elif not gpus_text and not listed:
+        gpus, no_gpu = base.gpus, base.no_gpu
+    elif gpus_text.strip().lower() != ALL_GPUS:
         try:
             wanted = _gpus_of_text(gpus_text) if gpus_text else [_gpu_of_document(item) for item in listed]
             gpus = _of_machine(wanted, facts)
         except ValueError as error:
             reasons.append(_unreadable("gpus", error))
-    offer = Offer(
-        values.get("cpu.cores", 0), values.get("ram.size", 0), values.get("disk.size", 0), gpus, no_gpu
-    )
+    offer = Offer(values["cpu.cores"], values["ram.size"], values["disk.size"], gpus, no_gpu)
     return offer, tuple(reasons)
 
 
@@ -95,17 +109,21 @@ def decide(
     disk_free_bytes: int,
     headroom: Headroom,
     reserved: Resources,
+    before: Resources = NOTHING,
 ) -> Resources:
     """Return the resources to onboard. Raise Refusal with every broken limit and the range that is allowed.
 
     `disk_free_bytes` and `headroom` count what the node's own allocations use as free, since these may keep it.
     """
-    gpus = _at_highest(facts.gpus, limits) if offer.gpus is None else offer.gpus
-    gpus = tuple(_clamped(gpu, facts, limits) for gpu in gpus)
-    amount = Resources(offer.cpu_centicores, offer.ram_bytes, offer.disk_bytes, ordered(gpus))
-    broken = _out_of_limits(amount, facts, limits, disk_free_bytes)
-    out = {reason.path for reason in broken}
-    busy = tuple(reason for reason in _high_usage(amount, headroom) if reason.path not in out)
+    gpus = _at_highest(facts.dedicated_gpus, limits) if offer.gpus is None else offer.gpus
+    gpus = tuple(gpu if gpu in before.gpus else _clamped(gpu, facts, limits) for gpu in gpus)
+    amount = Resources(offer.cpu_centicores, offer.ram_bytes, offer.disk_bytes, sort_gpus(gpus))
+    changed = replace(amount, gpus=tuple(gpu for gpu in gpus if gpu not in before.gpus))
+    unchanged = _find_unchanged_paths(amount, before)
+    broken = _out_of_limits(changed, facts, limits, disk_free_bytes)
+    broken = tuple(reason for reason in broken if reason.path not in unchanged)
+    out = unchanged | {reason.path for reason in broken}
+    busy = tuple(reason for reason in _high_usage(changed, headroom) if reason.path not in out)
     demand: tuple[Reason, ...] = ()
     try:
         subtract(amount, reserved)
@@ -126,9 +144,18 @@ def decide(
     return amount
 
 
+def _find_unchanged_paths(amount: Resources, before: Resources) -> set[str]:
+    sizes = {
+        "ram.size": (amount.ram_bytes, before.ram_bytes),
+        "disk.size": (amount.disk_bytes, before.disk_bytes),
+    }
+    return {path for path, (new, old) in sizes.items() if new == old > 0}
+
+
 def refused(code: str, reasons: tuple[Reason, ...]) -> Refusal:
     """Return the refusal of an onboarding with all its reasons."""
-    detail = f"{code.replace('_', ' ')}: " + "; ".join(reason.message for reason in reasons)
+    title = f"{code.replace('_', ' ')}: "
+    detail = title + "; ".join(reason.message.removeprefix(title) for reason in reasons)
     status = 400 if code in ("bad_request", "capacity_not_met") else 409
     return Refusal(code, detail, status=status, hint=reasons[0].hint, reasons=reasons)
 
@@ -172,7 +199,7 @@ def _high_usage(amount: Resources, headroom: Headroom) -> tuple[Reason, ...]:
     ]
     for gpu in amount.gpus:
         free = headroom.gpu_vram_bytes.get(gpu.identity, gpu.vram_bytes)
-        if free < gpu.vram_bytes:
+        if free < gpu.vram_bytes and not gpu.is_offered_whole:
             reasons.append(
                 Reason(
                     check="machine.gpus",
@@ -191,7 +218,7 @@ def _gpus_of_text(text: str) -> list[Gpu]:
     for part in filter(None, (item.strip() for item in text.split(","))):
         index, _, size = part.partition(":")
         if not index.strip().isdigit():
-            raise ValueError(f'gpus: {part!r} is not index:VRAM, for example "0:4,1:8" (GiB)')
+            raise ValueError(f'gpus: {part!r} is not index:VRAM, for example "0:4,1:8" (GiB), or "all"')
         vram = parse_bytes(size.strip(), f"gpus.{index}.vram") if size.strip() else 0
         wanted.append(Gpu(index=int(index), vram_bytes=vram))
     return wanted

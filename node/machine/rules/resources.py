@@ -13,7 +13,8 @@ from enum import StrEnum
 from typing import Any, Self, TypedDict, cast
 
 from capabilities.rules.refusal import Reason, Refusal
-from node.machine.rules.gpus import Gpu, GpuDocument, add_gpus, match_gpus, subtract_gpus
+from node.machine.rules.gpu_arithmetic import add_gpus, match_gpus, subtract_gpus
+from node.machine.rules.gpus import Gpu, GpuDocument
 from node.machine.rules.quantities import cores_number, parse_centicores, show_bytes, show_cores
 
 __all__ = [
@@ -232,7 +233,7 @@ def quantity_gaps(have: Resources, need: Resources) -> tuple[Reason, ...]:
 
 def subtract(left: Resources, right: Resources, total: Sequence[Gpu] = ()) -> Resources:
     """Subtract `right` from `left`. Raise Shortage with every gap. `total`: see
-    `node.machine.rules.gpus.match_gpus`."""
+    `node.machine.rules.gpu_arithmetic.match_gpus`."""
     gaps = quantity_gaps(left, right)
     gpus, missing = subtract_gpus(left.gpus, right.gpus, total)
     if gaps or missing:

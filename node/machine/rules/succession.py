@@ -97,6 +97,10 @@ class Account:
         """Return what runs."""
         return sum_of([entry.amount for entry in self.of(self.entries) if entry.allocated])
 
+    def list_gpus(self) -> list[Gpu]:
+        """Return the portions of GPUs in all lines."""
+        return [gpu for entry in self.of(self.entries) for gpu in entry.amount.gpus]
+
     def held(self) -> Resources:
         """Return for each resource the most that may run at once."""
         lines = self.of(one for one in self.entries if one not in self.lenders)
@@ -239,4 +243,5 @@ def with_lent(
             key: more(vram.get(key), common_vram.get(key), size) or 0
             for key, size in own[1].gpu_vram_bytes.items()
         },
+        own[1].gpu_states,
     )

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
 from node.image.services import images_held
+from node.machine.rules.gpu_state import NO_FAULTS, find_gpu_states
 from node.machine.rules.hardware import Usage, UsageDocument
 from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, resuming, view_of
 from node.machine.rules.lending import Lending, Share
-from node.machine.rules.resources import Resources
+from node.machine.rules.resources import Gpu, Resources
 from node.machine.rules.succession import ANYBODY, Account, Claimant, Entry, Holder, after_end, excess
 from node.machine.services.hardware import usage_of
 from node.machine.services.kept import kept_bytes
@@ -81,7 +82,9 @@ def balance(
     charges = charges_on(node) if lent else {}
     stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
     view = view_from(node, row, account.beside(claimant), making_room=True, more_volumes_bytes=stays)
-    headroom = after_end(_headroom(view, usage), lent, claimant.predecessors.in_use)
+    # The view leaves out the claimant's predecessors. Their load must not be taken for that of the owner.
+    headroom = _headroom(view, usage, account.list_gpus(), row.gpu_faults)
+    headroom = after_end(headroom, lent, claimant.predecessors.in_use)
     return Balance(view, headroom, frozenset(entry.allocation_id for entry in apart + outdated))
 
 
@@ -127,7 +130,9 @@ def view_from(
         images_bytes=busy + unused - spare,
         kept_bytes=in_containers,
     )
-    return replace(view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes)
+    return replace(
+        view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes, hardware=Resources.parse(node.hardware)
+    )
 
 
 @read_once
@@ -146,11 +151,14 @@ def used_by_others(view: LedgerView, usage: Usage) -> Resources:
     )
 
 
-def _headroom(view: LedgerView, usage: Usage | None) -> Headroom:
+def _headroom(
+    view: LedgerView, usage: Usage | None, held: Iterable[Gpu] = (), faults: Mapping[str, str] = NO_FAULTS
+) -> Headroom:
     """Return what the machine has free, less the commits that are not in use yet and the disk space that the site
     needs itself."""
+    states = tuple(find_gpu_states(view.onboarded.gpus, usage.gpus if usage else (), held, faults))
     if usage is None:
-        return Headroom()
+        return Headroom(gpu_states=states)
     promised_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
     disk_free = usage.disk_free_bytes + view.spare_bytes
     return Headroom(
@@ -161,4 +169,5 @@ def _headroom(view: LedgerView, usage: Usage | None) -> Headroom:
             for use in usage.gpus
             if use.gpu.vram_bytes
         },
+        gpu_states=states,
     )

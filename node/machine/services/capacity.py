@@ -10,6 +10,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from node.machine.rules import ledger as rules
+from node.machine.rules.gpu_state import GpuState
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.ledger import UNITS, LedgerItem
 from node.machine.rules.ports import ports_reason, static_reasons
@@ -28,12 +29,12 @@ GPUS_OPEN_MAX = 64
 @dataclass(frozen=True, slots=True)
 class Spare:
     """The resources that a node can still promise, and its ports. `whole`: what its ledger has free, regardless of
-    the queue and of other programs on the machine. `offered`: all that its owner offers."""
+    the queue and of other programs on the machine. `gpus`: the states of the offered cards."""
 
     free: Resources = Resources()
     ports: int = 0
     whole: Resources = Resources()
-    offered: Resources = Resources()
+    gpus: tuple[GpuState, ...] = ()
 
 
 class Fitting:
@@ -90,9 +91,9 @@ class Fitting:
         Taken demands do not count."""
         if not self._onboarded:
             return Spare()
-        whole, offered = self._plain[0].free, self._plain[0].onboarded
+        whole, gpus = self._plain[0].free, self._plain[1].gpu_states
         if self._closed:
-            return Spare(whole=whole, offered=offered)
+            return Spare(whole=whole, gpus=gpus)
         free, there = self._free[0].free, self._free[1]
         least = {
             unit: getattr(free, unit)
@@ -100,7 +101,7 @@ class Fitting:
             else min(getattr(free, unit), real)
             for unit in UNITS
         }
-        return Spare(Resources(**least), self._ports(own)[1], whole, offered)
+        return Spare(Resources(**least), self._ports(own)[1], whole, gpus)
 
     def lacks(
         self,

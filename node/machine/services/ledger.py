@@ -23,6 +23,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.snapshot import outdate, read_once
 from node.machine.rules import ledger as rules
+from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import Usage, UsageDocument
 from node.machine.rules.ledger import Granted, Headroom, LedgerItem, LedgerView
 from node.machine.rules.resources import Resources, Shortage
@@ -82,7 +83,13 @@ def ledger(node: Node, usage: UsageDocument | None = None) -> LedgerView:
     if row is None:
         return rules.view_of(Resources(), [], [])
     view = view_from(node, row, account_on(node, timezone.now()))
-    return replace(view, used_by_others=used_by_others(view, Usage.parse(usage))) if usage else view
+    if not usage:
+        return view
+    measured = Usage.parse(usage)
+    states = find_gpu_states(view.onboarded.gpus, measured.gpus, view.held_gpus, row.gpu_faults)
+    usable = {state.gpu.identity for state in states if state.is_usable}
+    free = replace(view.free, gpus=tuple(gpu for gpu in view.free.gpus if gpu.identity in usable))
+    return replace(view, free=free, used_by_others=used_by_others(view, measured))
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ class Kind(StrEnum):
     SITE_LOST = "site_lost"
     SITE_LATE = "site_late"
     DISK_FULL = "disk_full"
+    GPU_FAULTY = "gpu_faulty"
     FIREWALL_DOWN = "firewall_down"
     BACKUP_FAILED = "backup_failed"
     EXPIRING = "expiring"
@@ -76,6 +77,7 @@ ABOUT: Final[Mapping[Kind, About]] = {
     Kind.SITE_LOST: About("A site is lost", "world", "red", operators=True),
     Kind.SITE_LATE: About("This site is late", "clock", "orange", operators=True),
     Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),
+    Kind.GPU_FAULTY: About("A GPU is faulty", "cpu", "red", operators=True),
     Kind.FIREWALL_DOWN: About("A firewall is down", "shield-lock", "red", operators=True),
     Kind.BACKUP_FAILED: About("A backup or its proof has failed", "archive", "red", operators=True),
     Kind.EXPIRING: About("A certificate or grant is about to end", "certificate", "orange", operators=True),

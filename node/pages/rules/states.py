@@ -90,6 +90,11 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Unavailable", "circle-dashed", "grey", ()),
     ("Reserved", "loader-2", "blue", ("committed",)),
     ("In use", "circle-check", "green", ("allocated",)),
+    # GPUs.
+    ("Free", "circle-check", "green", ()),
+    ("Held by work", "player-play", "blue", ("held",)),
+    ("Used by its owner", "clock", "orange", ("used_by_owner",)),
+    ("Faulty", "circle-x", "red", ()),
     # Firewalls.
     ("Not proved yet", "clock", "grey", ("unproved",)),
     ("Holds", "circle-check", "green", ()),

@@ -7,7 +7,7 @@ from tests.support.apps.installed import TORCH, Conda, PyPI
 
 UNUSED_OF_TORCH = ("torch/include", "torch/test")
 PYTORCH = Image(
-    official="pytorch/pytorch:2.13.0-cuda13.0-cudnn9-runtime",
+    official="pytorch/pytorch:2.11.0-cuda12.8-cudnn9-runtime",
     contents=(PyPI((TORCH, "numpy"), UNUSED_OF_TORCH),),
     layout='WORKDIR /workspace\nCMD ["bash"]\n',
 )

@@ -24,9 +24,13 @@ from dmsweb.accounts.services import user_create
 from dmsweb.cli.main import run
 from dmsweb.database import schema
 from node.machine.rules.hardware import HardwareFacts
-from node.models import Node
+from node.models import Node, Onboarding
+from node.outside import OUTSIDE
 from tests.support.beginnings import begin
+from tests.support.gpus.machines import GAMING_PC
+from tests.support.gpus.simulation import Simulation
 from tests.unit.deployments.world import GIB, allocation, ensemble, make_node, submit
+from tests.unit.dmsweb.gpu_pc import Pc, PcProbe
 
 PASSWORD = "correct horse battery"
 Dms = Callable[..., Any]
@@ -112,3 +116,25 @@ def _people(key: PrivateKey) -> People:
     node.save()
     alice = user_create("alice", PASSWORD, admin=True)
     return People(node, alice, user_create("bob", PASSWORD), user_create("charlie", PASSWORD))
+
+
+@pytest.fixture(scope="session")
+def compiled_simulation(tmp_path_factory):
+    return Simulation(tmp_path_factory.mktemp("gpus"))
+
+
+@pytest.fixture
+def simulation(compiled_simulation, monkeypatch):
+    compiled_simulation.use_in_this_process(monkeypatch)
+    compiled_simulation.install(GAMING_PC)
+    return compiled_simulation
+
+
+@pytest.fixture
+def pc(people, simulation, monkeypatch, tmp_path):
+    """The gaming PC, before its first offer."""
+    machine = Pc(people, simulation, PcProbe(tmp_path))
+    monkeypatch.setattr(OUTSIDE, "probe", machine.probe)
+    Onboarding.objects.all().delete()
+    machine.measure()
+    return machine

@@ -13,7 +13,7 @@ from deployments.lifecycle.nodes.services.loss import node_beat
 from deployments.models import Deployment
 from deployments.spec.translate import translate
 from node.actors.invocation import invoke
-from node.models import Onboarding
+from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
@@ -44,6 +44,7 @@ def ask(people, verb: str, ensemble: str) -> dict[str, Any]:
 
 
 def test_a_project_that_fits_on_no_single_machine_is_refused_with_the_choices(people) -> None:
+    Node.objects.filter(pk=people.node.pk).update(hardware=people.node.hardware | {"cpu": {"cores": 1}})
     plan = ask(people, "plan", project())
     key = ask(people, "new", project())["EnsembleID"]
     deployment_advance(key)

@@ -117,7 +117,7 @@ def student(people: Any, monkeypatch: pytest.MonkeyPatch) -> Client:
     deploy(
         "notebook", 1.5, "service", volume=[{"type": "local", "src": "notes", "mount_destination": "/notes"}]
     )
-    deploy("huge", 4)
+    deploy("huge", 40)
     deploy("later", 1, queue=True)
     return people.client("bob")
 

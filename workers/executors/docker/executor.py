@@ -27,6 +27,7 @@ from deployments.spec.ensemble.workload.hooks import Hook, PreStartHook
 from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
+from node.machine.rules.gpus import get_gpu_root
 from node.workers.locks import locked
 from workers.executors.base import (
     EXECUTOR,
@@ -95,7 +96,7 @@ class DockerExecutor(Defaults):
     # The image that the node builds for it, from programs of the machine.
     own_image = REFERENCE
     # Gives containers GPUs where the engine lacks NVIDIA's toolkit.
-    driver = Driver()
+    driver = Driver.from_root(get_gpu_root())
 
     def __init__(
         self, node_did: str, home: Path, *, engine: Engine | None = None, bind_address: str = ""

@@ -58,12 +58,11 @@ def _takes_request(engine: Engine) -> bool:
 
 
 def _cdi_names(engine: Engine, gpus: Sequence[GpuDocument]) -> list[str]:
-    """Return the CDI names of the GPUs, if the engine needs them and knows each. Only a UUID is certain to fit."""
-    if (
-        not gpus
-        or _takes_request(engine)
-        or any("NVIDIA" not in str(gpu.get("vendor")).upper() for gpu in gpus)
-    ):
+    """Return the CDI names of the GPUs, if the engine knows each. Only a UUID is certain to fit.
+
+    They go before the toolkit's hook, which refuses every container if the toolkit is set to `mode=cdi`.
+    """
+    if not gpus or any("NVIDIA" not in str(gpu.get("vendor")).upper() for gpu in gpus):
         return []
     names = [str(gpu.get("uuid")) for gpu in gpus]
     # Podman on another machine does not list its names, but refuses one that it does not know.

@@ -24,6 +24,7 @@ from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
 from workers.executors.docker.proxies import get_container_proxies
 from workers.executors.docker.rules import container as provision
+from workers.executors.docker.rules.cuda import CudaFit, check_cuda
 from workers.executors.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.docker.rules.limits import notes, refused, without
@@ -291,7 +292,11 @@ class Launch:
         asks = self._engine.runtimes[:1] == ("nvidia",) and DEVICES not in request.allowances
         if of_nvidia or asks:
             searched = self._searched() if of_nvidia and not toolkit else None
-            document["Env"] = nvidia.environment(document["Env"], of_nvidia, searched=searched)
+            document["Env"] = nvidia.environment(
+                document["Env"], of_nvidia, searched=searched, sees_all=self._driver.is_wsl
+            )
+        cuda = check_cuda(request, self._image().get("Env") or ()) if request.gpus else CudaFit()
+        document["Env"] += cuda.environment
         proxies = [f"{name}={value}" for name, value in get_container_proxies(self._engine, request).items()]
         document["Env"] += proxies
         if self._engine.traits.selinux:
@@ -304,7 +309,12 @@ class Launch:
             )
             binds = document["HostConfig"].get("Binds", ())
             document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds])
-        if told := [*notes(lacks), *provision.notes(request, surroundings), *[FILES_LOST] * self._files_lost]:
+        if told := [
+            *notes(lacks),
+            *provision.notes(request, surroundings),
+            *cuda.notes,
+            *[FILES_LOST] * self._files_lost,
+        ]:
             document["Labels"][NOTES] = "\n".join(told)
         document = without(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)

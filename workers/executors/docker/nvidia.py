@@ -34,6 +34,8 @@ PARTS: Final = re.compile(
 _CACHED = re.compile(r"\s*(\S+) \(\S*,(?:x86-64|AArch64)\S*?(?:,[^)]*)?\) => (/\S+)")
 SHARED: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools")
 NEEDED: Final = ("nvidiactl", "nvidia-uvm")
+WSL_DEVICE: Final = "dxg"
+WSL_FOLDER: Final = "/usr/lib/wsl"
 HELP: Final = "install nvidia-container-toolkit on the node"
 
 
@@ -45,9 +47,30 @@ class Driver:
     cards: Path = Path("/proc/driver/nvidia/gpus")
     loader: tuple[str, ...] = ("ldconfig", "-p")
     jetson: Path = Path("/etc/nv_tegra_release")
+    wsl_folder: Path = Path(WSL_FOLDER)
+
+    @classmethod
+    def from_root(cls, root: Path) -> Driver:
+        """Return the driver whose files have their usual paths below `root`."""
+        return cls(
+            devices=root / "dev",
+            cards=root / "proc/driver/nvidia/gpus",
+            loader=("ldconfig", "-p", "-C", str(root / "etc/ld.so.cache")),
+            jetson=root / "etc/nv_tegra_release",
+            wsl_folder=root / WSL_FOLDER.lstrip("/"),
+        )
+
+    @property
+    def is_wsl(self) -> bool:
+        """Whether Windows has the cards. One device file then leads to all of them."""
+        return self._has(WSL_DEVICE)
 
     def files(self, gpus: Sequence[GpuDocument]) -> HostConfig:
         """Return the members of HostConfig that hand these GPUs over. ExecutorError says what is missing."""
+        if self.is_wsl:
+            return self._hand_over(
+                [WSL_DEVICE], [(WSL_FOLDER, self.wsl_folder), (LIBRARIES, self.wsl_folder / "lib")]
+            )
         names = [*(f"nvidia{self._minor(gpu)}" for gpu in gpus), *SHARED]
         self._load()
         missing = next((name for name in (*names[: len(gpus)], *NEEDED) if not self._has(name)), "")
@@ -57,6 +80,9 @@ class Driver:
         mounts = [(f"{LIBRARIES}/{name}", path) for name, path in self._libraries()]
         if not mounts:
             raise ExecutorError(Cause.START_FAILED, f"the libraries of the NVIDIA driver are missing; {HELP}")
+        return self._hand_over(names, mounts)
+
+    def _hand_over(self, names: Sequence[str], mounts: list[tuple[str, Path]]) -> HostConfig:
         if program := shutil.which(PROGRAM):
             mounts.append((f"/usr/bin/{PROGRAM}", Path(program)))
         return {
@@ -150,21 +176,27 @@ def on_jetson(runtimes: Sequence[str]) -> HostConfig:
 
 def requested(gpus: Sequence[GpuDocument]) -> HostConfig:
     """Return the members of HostConfig that ask the toolkit for these GPUs."""
-    return {"DeviceRequests": [{"Driver": "nvidia", "DeviceIDs": _ids(gpus), "Capabilities": [["gpu"]]}]}
+    return {
+        "DeviceRequests": [
+            {"Driver": "nvidia", "DeviceIDs": list_device_ids(gpus), "Capabilities": [["gpu"]]}
+        ]
+    }
 
 
 def environment(
-    given: Sequence[str], gpus: Sequence[GpuDocument], *, searched: str | None = None
+    given: Sequence[str], gpus: Sequence[GpuDocument], *, searched: str | None = None, sees_all: bool = False
 ) -> list[str]:
     """Return the environment of a container that holds these GPUs, or none.
 
     CUDA numbers the GPUs that a container sees from 0, and some programs understand only numbers there. Whoever wants a
     part of their GPUs may choose other ones. `searched`: where the image looks for libraries, if it gets those of the
-    driver.
+    driver. `sees_all`: the cards cannot be separated, so only these variables keep CUDA to the right ones.
     """
     own = dict(entry.partition("=")[::2] for entry in given)
-    ours = {VISIBLE: ",".join(_ids(gpus)) or NONE}
-    if gpus:
+    ours = {VISIBLE: ",".join(list_device_ids(gpus)) or NONE}
+    if gpus and sees_all:
+        ours[NUMBERED] = ours[VISIBLE]
+    elif gpus:
         ours[NUMBERED] = own.get(NUMBERED) or ",".join(map(str, range(len(gpus))))
     if searched is not None:
         places = (LIBRARIES, own.get(SEARCHED, searched))
@@ -173,7 +205,8 @@ def environment(
     return kept + [f"{name}={value}" for name, value in ours.items()]
 
 
-def _ids(gpus: Sequence[GpuDocument]) -> list[str]:
+def list_device_ids(gpus: Sequence[GpuDocument]) -> list[str]:
+    """Return the names by which NVIDIA's toolkit and CUDA know these GPUs."""
     # The UUID of a Jetson's GPU has no such beginning, and the toolkit knows that GPU only by its index.
     uuids = [str(gpu.get("uuid")) for gpu in gpus]
     return [

@@ -40,6 +40,7 @@ HOPELESS: Final = frozenset(
         "start_failed",
         "disk_limit",
         "idle_gpus",
+        "gpu_failed",
     }
 )
 

@@ -19,6 +19,7 @@ OF_THE_PLACE: Final = OF_THE_MACHINE | {
     *ENDED_THERE,
     Cause.NODE_LOST,
     Cause.REFUSED,
+    Cause.GPU_FAILED,
     Cause.ENGINE_UNREACHABLE,
 }
 

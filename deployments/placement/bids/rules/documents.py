@@ -101,6 +101,7 @@ class TermsBody(TypedDict, total=False):
     Router: str
     Contract: str
     GPUs: list[list[str]]
+    GPUDetails: list[dict[str, str]]
     Nonce: int
     Signature: str
 

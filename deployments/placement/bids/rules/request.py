@@ -10,6 +10,7 @@ from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.confinement import allowances_needed
+from deployments.rules.cuda import find_declared_cuda
 from deployments.rules.runtime import lasts_s
 from deployments.spec.ensemble.effects import UNMOUNTED, unmounted
 from deployments.spec.ensemble.graph import far_dependencies, starts_sooner
@@ -31,6 +32,7 @@ from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
 from node.machine.rules.engines import LINKS, SUBPATHS
+from node.machine.rules.gpus import NVIDIA
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.rules.succession import ANYBODY, Claimant
 
@@ -63,6 +65,7 @@ MOUNT_OPTIONS = "mount_options"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
 DATASETS, FETCH_IMAGE, EGRESS_INTERNET = "datasets", "fetch_image", "egress_internet"
+GPU_MINIMUMS = "gpu_minimums"
 LATER_FEATURES: Final = MappingProxyType(
     FEATURES_SINCE
     | dict.fromkeys(
@@ -73,6 +76,7 @@ LATER_FEATURES: Final = MappingProxyType(
         (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
     )
     | dict.fromkeys((DATASETS, FETCH_IMAGE, EGRESS_INTERNET), "0.4.0")
+    | {GPU_MINIMUMS: "0.5.0"}
 )
 
 
@@ -321,6 +325,19 @@ def needed(spec: ResourceSpec) -> Resources:
     return Resources.parse(spec.document())
 
 
+def derive_bid_resources(spec: AllocationSpec) -> Resources:
+    """Return an allocation's resources with the CUDA in its image's tag, so that no machine pulls the image in vain.
+
+    This is only an early form of the check at the start, so earlier releases may ignore it.
+    """
+    resources = needed(spec.resources)
+    declared = resources.gpus and find_declared_cuda(spec.workload.image, spec.workload.environment)
+    if not declared or any(gpu.vendor not in ("", NVIDIA) for gpu in resources.gpus):
+        return resources
+    gpus = (replace(gpu, min_cuda=gpu.min_cuda or str(declared[0])) for gpu in resources.gpus)
+    return replace(resources, gpus=tuple(gpus))
+
+
 def needed_by_node(spec: NodeSpec, ensemble: Ensemble) -> Resources:
     """Return the resources that all allocations of an ensemble node need together."""
     return sum_of([needed(ensemble.allocations[name].resources) for name in spec.allocations])
@@ -364,6 +381,8 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield GROUP
         if item.keys:
             yield KEYS
+        if any(gpu.has_minimums for gpu in item.resources.gpus):
+            yield GPU_MINIMUMS
         if item.results:
             yield RESULTS
         if any(LIMIT in details for details in item.resources.details.values()):
@@ -400,7 +419,7 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
     allocations = {item: ensemble.allocations[item] for item in spec.allocations}
     return RequestedNode(
         name=name,
-        parts=tuple(needed(item.resources) for item in allocations.values()),
+        parts=tuple(map(derive_bid_resources, allocations.values())),
         executors=tuple((item.executor, f"allocations.{key}.executor") for key, item in allocations.items()),
         static_ports=tuple(port for item in spec.allocations for port in named_ports(spec, item)),
         dynamic_ports=sum(1 for port in spec.ports if not port.public),

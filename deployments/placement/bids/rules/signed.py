@@ -12,6 +12,7 @@ import binascii
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from capabilities.key.rules.keys import PrivateKey, PublicKey
@@ -26,6 +27,7 @@ REFUSAL_PREFIX: Final = b"dms-bid-refusal-"
 # Limit for the entries of `Free`; each named port is one.
 UNITS_MAX: Final = 2_000
 GPU_KINDS_MAX: Final = 16
+GPU_ROW_LENGTH: Final = 4
 
 
 class GpuKind(NamedTuple):
@@ -35,6 +37,11 @@ class GpuKind(NamedTuple):
     vram_bytes: int
     free: int
     offered: int
+    used_by_owner: int = 0
+    faulty: int = 0
+    driver: str = ""
+    cuda: str = ""
+    compute_capability: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +88,12 @@ class Terms:
             "DefaultRights": self.default_rights,
             "Router": self.router,
             "Contract": self.contract,
-            "GPUs": [list(map(str, kind)) for kind in self.gpus],
+            # Release 0.4 refuses a bid whose rows in `GPUs` are longer.
+            "GPUs": [list(map(str, kind[:GPU_ROW_LENGTH])) for kind in self.gpus],
+            "GPUDetails": [
+                {name: str(getattr(kind, name)) for name in GpuKind._fields[GPU_ROW_LENGTH:]}
+                for kind in self.gpus
+            ],
         }
         return {
             "Price": dict(self.price),
@@ -103,6 +115,7 @@ class Terms:
             {str(key): str(value)[:40] for key, value in dict(body.get(name) or {}).items()}
             for name in ("Price", "Rates")
         )
+        gpu_details = chain(body.get("GPUDetails") or (), repeat({}))
         return cls(
             price=price,
             rates=rates,
@@ -118,7 +131,7 @@ class Terms:
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
             contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
-            gpus=tuple(map(_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX])),
+            gpus=tuple(map(_read_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX], gpu_details)),
         )
 
 
@@ -282,9 +295,13 @@ def _amounts(body: Any) -> dict[str, int]:
     return found
 
 
-def _gpu_kind(listed: Sequence[str]) -> GpuKind:
-    name, *numbers = listed
-    return GpuKind(str(name).replace("\x00", "")[:80], *_amounts(dict(enumerate(numbers))).values())
+def _read_gpu_kind(row: Sequence[str], details: Mapping[str, str]) -> GpuKind:
+    name, *numbers = row
+    numbers += (details.get(key, "0") for key in ("used_by_owner", "faulty"))
+    vram_bytes, free, offered, used_by_owner, faulty = _amounts(dict(enumerate(numbers))).values()
+    texts = (name, *(details.get(key, "") for key in ("driver", "cuda", "compute_capability")))
+    name, driver, cuda, capability = (str(text).replace("\x00", "")[:80] for text in texts)
+    return GpuKind(name, vram_bytes, free, offered, used_by_owner, faulty, driver, cuda, capability)
 
 
 def _text(value: float | None) -> str:

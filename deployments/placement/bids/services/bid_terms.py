@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any
@@ -25,6 +25,8 @@ from deployments.spec.ensemble.workload.machine import KVM
 from node.capability.rules.money import Rates
 from node.capability.services import coordinates_of, place_of, rates_of
 from node.hosts.rules.lease import own_term
+from node.machine.rules.gpu_state import GpuState, GpuStatus
+from node.machine.rules.gpus import GpuTraits
 from node.machine.rules.ledger import UNITS
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.services.capacity import Spare
@@ -69,7 +71,7 @@ class Bidder:
         self._speed = _speed(node)
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
-        self._gpus = gpu_kinds(spare)
+        self._gpus = count_gpu_kinds(spare.gpus)
         self._host = host
         self._rights = rights
 
@@ -127,11 +129,26 @@ def _guests(node: Node) -> str:
     return KVM if KVM in (node.executors.get("vm", {}).get("platforms") or ()) else "emulated"
 
 
-def gpu_kinds(spare: Spare) -> tuple[GpuKind, ...]:
-    """Return the GPUs that a node offers, by kind. One of which somebody holds a portion is not free."""
-    offered = Counter((gpu.kind, gpu.vram_bytes) for gpu in spare.offered.gpus)
-    free = Counter((gpu.kind, gpu.vram_bytes) for gpu in spare.offered.gpus if gpu in spare.whole.gpus)
-    return tuple(GpuKind(*kind, free[kind], count) for kind, count in offered.items())
+def count_gpu_kinds(states: Iterable[GpuState]) -> tuple[GpuKind, ...]:
+    """Return the offered cards by kind. Integrated graphics is left out, as a demand for any GPU never gets it."""
+    counts = defaultdict[tuple[str, int, GpuTraits], Counter[GpuStatus]](Counter)
+    for state in states:
+        if not state.gpu.traits.integrated:
+            counts[state.gpu.kind, state.gpu.capacity_bytes, state.gpu.traits][state.status] += 1
+    return tuple(
+        GpuKind(
+            name=name,
+            vram_bytes=capacity_bytes,
+            free=statuses[GpuStatus.FREE],
+            offered=statuses.total(),
+            used_by_owner=statuses[GpuStatus.USED_BY_OWNER],
+            faulty=statuses[GpuStatus.FAULTY],
+            driver=traits.driver,
+            cuda=traits.cuda,
+            compute_capability=traits.compute_capability,
+        )
+        for (name, capacity_bytes, traits), statuses in counts.items()
+    )
 
 
 def in_units(amount: Resources) -> dict[str, int]:

@@ -13,7 +13,13 @@ from typing import Any
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
-from deployments.placement.bids.rules.request import Requested, RequestedNode, needed, needed_by_node
+from deployments.placement.bids.rules.request import (
+    Requested,
+    RequestedNode,
+    derive_bid_resources,
+    needed,
+    needed_by_node,
+)
 from deployments.placement.bids.services.preferences import OwnerPreferences
 from deployments.rules.confinement import lacking
 from deployments.rules.demand import Demand
@@ -41,7 +47,7 @@ def demand_of(ensemble: Ensemble) -> Demand:
     ports = [port for spec in ensemble.nodes.values() for port in spec.ports]
     return Demand(
         tuple(
-            needed(ensemble.allocations[name].resources)
+            derive_bid_resources(ensemble.allocations[name])
             for spec in ensemble.nodes.values()
             for name in spec.allocations
         ),

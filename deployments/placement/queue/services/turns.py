@@ -80,7 +80,11 @@ class Turns:
                 for reason in row.reasons
                 if not reason["check"].startswith((*SHORTAGES, VOLUME_HERE))
             }
-            held = {number for number, node in enumerate(open_nodes) if node.name in refusing}
+            held = {
+                number
+                for number, node in enumerate(open_nodes)
+                if node.name in refusing or nodes[node.pk].awaits_unavailable_gpu(demand)
+            }
             waited_s = (now - (row.queued_at or now)).total_seconds()
             claimant = Claimant(Holder(row.owner_id, row.pk), Predecessors(frozenset(replaced_by(row))))
             less = {

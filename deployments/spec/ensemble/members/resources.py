@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import abc
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any, Final
 
@@ -11,7 +11,9 @@ from deployments.spec.ensemble import fragments, units
 from deployments.spec.ensemble.members import forms
 from deployments.spec.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.spec.ensemble.members.records import Spec, member
-from deployments.spec.ensemble.problems import Mark
+from deployments.spec.ensemble.problems import Mark, join
+from deployments.spec.ensemble.text.gpu_shorthand import EXAMPLES, parse_gpus
+from deployments.spec.ensemble.text.shorthand import Unclear
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 
 LIMIT: Final = "limit"
@@ -23,6 +25,10 @@ _LIMIT: fragments.Schema = {
     "anyOf": [{"type": "number", "exclusiveMinimum": 0}, fragments.TEXT],
 }
 _SPEED = fragments.amount("bytes a second", "bytes")
+_VERSION = forms.text(
+    forms.Rule(r"[0-9]{1,3}(\.[0-9]{1,2})?", "write a version such as 12 or 8.6"),
+    schema={"anyOf": [{"type": "number"}, fragments.TEXT]},
+)
 CPU: fragments.Schema = {
     "cores": {"type": "number", "exclusiveMinimum": 0, "description": "cores, such as 1 or 0.5"},
     LIMIT: _LIMIT,
@@ -53,11 +59,23 @@ class GpuSpec(Spec):
     WHAT = "a GPU"
 
     vendor: str = member(forms.text(), "NVIDIA, AMD or Intel")
-    model: str = member(forms.text())
+    model: str = member(forms.text(), "words of its name, such as A100 or RTX4090")
     vram_bytes: int = member(forms.apart(_SIZE, 0, forms.stored_as(int)), key="vram")
     index: int | None = member(forms.apart(fragments.COUNT, None, forms.stored_as(int)))
     pci_address: str = member(forms.text())
     uuid: str = member(forms.text())
+    min_memory_bytes: int = member(
+        forms.apart(_SIZE, 0, forms.stored_as(int)),
+        "the least memory of the card, such as 24GB",
+        key="min_memory",
+    )
+    min_cuda: str = member(_VERSION, "the least version of CUDA that its driver has, such as 12.4")
+    min_compute_capability: str = member(_VERSION, "such as 7.5")
+
+    @property
+    def has_minimums(self) -> bool:
+        """Whether it has a field that releases before 0.5 would ignore."""
+        return bool(self.min_memory_bytes or self.min_cuda or self.min_compute_capability)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +122,14 @@ MEMBERS: fragments.Schema = {
     "cpu": fragments.members(CPU, "processor", "cores"),
     "ram": fragments.members(RAM, "memory", "size"),
     "disk": fragments.members(DISK, "disk", "size"),
-    "gpus": fragments.items(GpuSpec.schema("one GPU; what is left out does not matter"), "one item a GPU"),
+    "gpus": {
+        "description": f"one item a GPU; or {EXAMPLES}",
+        "anyOf": [
+            fragments.items(GpuSpec.schema("one GPU; what is left out does not matter"), "one item a GPU"),
+            fragments.COUNT,
+            fragments.TEXT,
+        ],
+    },
 }
 SCHEMA = fragments.members(MEMBERS, "what it needs")
 
@@ -193,7 +218,7 @@ def read_resources(
                 details["disk"][key] = speed
     gpus = [
         _gpu(gpu)
-        for item_path, item in top.rows("gpus", required="")
+        for item_path, item in _list_gpus(top)
         if (gpu := fields(context, GpuSpec.shape(), item, item_path))
     ]
     if len(gpus) > MAX_GPUS:
@@ -272,6 +297,22 @@ def _texts(part: Fields, *keys: str) -> dict[str, Any]:
     return {key: text for key, text in found.items() if text}
 
 
+def _list_gpus(resources: Fields) -> list[tuple[str, Tree]]:
+    """Return the items of `gpus` with their paths. A short form becomes the items that it stands for."""
+    node = resources.find("gpus")
+    if not isinstance(node, Scalar):
+        return resources.rows("gpus")
+    try:
+        gpus = parse_gpus(node.text)
+    except Unclear as fault:
+        resources.error("gpus", str(fault), "or list them, such as [{model: A100, vram: 8GB}]")
+        return []
+    path = join(resources.path, "gpus")
+    resources.context.spend(len(gpus), path, node.mark)
+    items = ({name: replace(node, value=text, text=text) for name, text in gpu.items()} for gpu in gpus)
+    return [(path, Mapping(dict(item), node.mark, {})) for item in items]
+
+
 def _gpu(gpu: Fields) -> GpuSpec:
     vendor = gpu.text("vendor")
     upper = vendor.upper()
@@ -282,4 +323,7 @@ def _gpu(gpu: Fields) -> GpuSpec:
         index=gpu.integer("index", 0, MAX_GPUS) if gpu.find("index") is not None else None,
         pci_address=gpu.text("pci_address"),
         uuid=gpu.text("uuid"),
+        min_memory_bytes=_optional(gpu, "min_memory", units.SIZES, units.GIB),
+        min_cuda=_VERSION.read(gpu, "min_cuda"),
+        min_compute_capability=_VERSION.read(gpu, "min_compute_capability"),
     )

@@ -425,6 +425,21 @@ class AmidEvictions(AmidMoves):
         self._each_step(rules.check_eviction_keeps_files)
 
 
+class AmidGpuFaults(AnyOrder):
+    """Cards fail under running instances, of which some have kept containers."""
+
+    keeps_files = True
+
+    @rule(names=st.sets(NAMES, min_size=1), pause_s=PAUSES)
+    def let_cards_fail(self, names, pause_s):
+        for node, deployment, instance in list(self.network.executions()):
+            # The releases that cannot change a part do not know this cause.
+            is_old = deployment.rows.job is not None and deployment.rows.job.whole
+            if node.works and instance.name in names and not is_old:
+                deployment.worker.end(instance.key, AllocationStatus.FAILED, Cause.GPU_FAILED)
+        self._pass(pause_s)
+
+
 def _calm(facts: Facts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
     # A timeout and the longest pause before the next try may outlast QUIET_S.
@@ -458,7 +473,7 @@ def _tell(step: Step) -> None:
         ),
     ],
 )
-@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves, AmidEvictions])
+@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves, AmidEvictions, AmidGpuFaults])
 def test_the_engine_keeps_its_rules_in_any_order(
     machine: type[AnyOrder], count: int, random_seed: int
 ) -> None:

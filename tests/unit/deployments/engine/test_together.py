@@ -275,3 +275,10 @@ def test_an_allocation_never_starts_if_the_task_on_another_machine_fails() -> No
     played(row)
     fails(row, "db")
     assert (row.status, copy("web").started_at) == (states.FAILED, None)
+
+
+def test_group_without_retries_starts_again_after_a_gpu_fault() -> None:
+    deployment = running(group())
+    world.ended(copy("train-1"), "gpu_failed", 1)
+    fails(deployment, "train-2")
+    assert runs() == [(f"train-{number}", 2) for number in (1, 2, 3)]

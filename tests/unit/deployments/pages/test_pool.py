@@ -9,12 +9,13 @@ from django.test import Client
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.placement.bids.rules.signed import GpuKind, Terms
-from deployments.placement.bids.services.bid_terms import gpu_kinds
+from deployments.placement.bids.services.bid_terms import count_gpu_kinds
 from deployments.placement.pool import lent
 from deployments.spec.ensemble import parse
 from dmsweb.accounts.services import user_create
-from node.machine.rules.resources import Gpu, Resources
-from node.machine.services.capacity import Spare
+from node.machine.rules.gpu_state import find_gpu_states
+from node.machine.rules.hardware import GpuUse
+from node.machine.rules.resources import Gpu
 from tests.unit.deployments.played_site import CHANGING
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -82,7 +83,7 @@ def test_deploy_here_holds_for_a_form_and_for_a_compose_file(browser, there):
 def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
     whole, half = (Gpu(1, "NVIDIA", "L4", vram_bytes=size) for size in (24, 12))
     idle = Gpu(0, "NVIDIA", "L4", vram_bytes=24)
-    kinds = gpu_kinds(Spare(whole=Resources(gpus=(idle, half)), offered=Resources(gpus=(idle, whole))))
+    kinds = count_gpu_kinds(find_gpu_states((idle, whole), (GpuUse(idle), GpuUse(whole)), held=[half]))
     assert kinds == (GpuKind("NVIDIA L4", 24, free=1, offered=2),)
     assert Terms.parse(Terms(gpus=kinds).document()).gpus == kinds
 

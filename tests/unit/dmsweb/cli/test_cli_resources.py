@@ -59,7 +59,7 @@ def test_a_machine_offers_half_of_itself_and_keeps_what_a_command_leaves_out(
     machine_node: Node, capsys: pytest.CaptureFixture[str]
 ) -> None:
     half = _onboarded()
-    assert half == (2, 8, 10)
-    assert "onboarded: 2 cores, 8 GiB of memory, 10 GiB of disk, no GPU" in capsys.readouterr().out
+    assert half == (2, 8, 50)
+    assert "onboarded: 2 cores, 8 GiB of memory, 50 GiB of disk, no GPU" in capsys.readouterr().out
     assert _onboarded("--cpu", "3", "--disk", "20GiB") == (3, 8, 20)
     assert _onboarded("--ram", "6GiB") == (3, 6, 20)

@@ -31,7 +31,7 @@ def single(**changes) -> Single:
 
 def test_everything_is_carried():
     tree = single(
-        gpus=2, environment=["A=1"], ports=["53/udp", "20000:80"], volumes=["data:/d:ro"], name="mine"
+        gpus="2", environment=["A=1"], ports=["53/udp", "20000:80"], volumes=["data:/d:ro"], name="mine"
     ).ensemble()
     ensemble = parse(json.dumps(tree)).required()
     spec, node = ensemble.allocations["main"], ensemble.nodes["here"]

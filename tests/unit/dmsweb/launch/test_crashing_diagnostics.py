@@ -36,8 +36,8 @@ def test_worker_reports_other_executors(monkeypatch: pytest.MonkeyPatch) -> None
     assert "no such call" in report["process"].detail
 
 
-@pytest.mark.parametrize("detector", ["_nvidia", "_sysfs"])
+@pytest.mark.parametrize("detector", ["gpu_nvidia.read_nvidia_gpus", "gpu.read_sysfs_gpus"])
 def test_gpu_detection_logs_crash(detector: str, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
-    monkeypatch.setattr(gpu, detector, crash)
+    monkeypatch.setattr(f"workers.probes.{detector}", crash)
     gpu.gpus()
     assert "no such call" in caplog.text

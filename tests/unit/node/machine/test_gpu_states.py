@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Resources
-from node.machine.selectors import gpu_series, gpu_states
+from node.machine.selectors import gpu_series, list_gpu_rows
 from node.machine.services import hardware, ledger
 from node.machine.services.ledger import LedgerItem
 from node.outside import OUTSIDE
@@ -33,9 +33,9 @@ def test_a_gpu_with_its_figures_and_holders(monkeypatch: pytest.MonkeyPatch) -> 
     probe.now = usage(gpus=(USE,))
     hardware.record_sample(node)
 
-    (seen,) = gpu_states(node, alice)
-    assert (seen.use, [line.allocation_id for line in seen.held], seen.hidden) == (USE, ["d_n.a"], 0)
-    (other,) = gpu_states(node, bob)
+    (seen,) = list_gpu_rows(node, alice)
+    assert (seen.state.use, [line.allocation_id for line in seen.held], seen.hidden) == (USE, ["d_n.a"], 0)
+    (other,) = list_gpu_rows(node, bob)
     assert (other.held, other.hidden) == ([], 1)
 
     def past(figure: str) -> object:

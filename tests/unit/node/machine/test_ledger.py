@@ -4,6 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from node.machine.rules.gpu_state import find_gpu_states
+from node.machine.rules.hardware import GpuUse
 from node.machine.rules.ledger import (
     Headroom,
     LedgerItem,
@@ -59,7 +61,8 @@ def test_the_machine_itself_must_have_it_free() -> None:
 
 def test_vram_in_use_by_others_is_not_given() -> None:
     view = view_of(MACHINE, [], [])
-    headroom = Headroom(gpu_vram_bytes={CARD.identity: 2 * GIB})
+    states = find_gpu_states(MACHINE.gpus, [GpuUse(CARD, CARD.vram_bytes - 2 * GIB), GpuUse(SMALL)])
+    headroom = Headroom(gpu_vram_bytes={CARD.identity: 2 * GIB}, gpu_states=tuple(states))
     with pytest.raises(Shortage):
         decide(view, [LedgerItem("a", Resources(gpus=(Gpu(vram_bytes=10 * GIB),)))], headroom)
     assert decide(view, [LedgerItem("a", Resources(gpus=(Gpu(),)))], headroom)["a"].gpus == (SMALL,)

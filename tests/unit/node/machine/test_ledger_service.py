@@ -165,7 +165,7 @@ def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
     with pytest.raises(Refusal, match="GPU"):
         commit(node, LedgerItem("c", portion(1)))
     ledger.release(["b"])
-    with pytest.raises(Refusal, match="whole GPU"):
+    with pytest.raises(Refusal, match="0 free; other work holds 1"):
         commit(node, LedgerItem("c", Resources(1, GIB, GIB, (Gpu(),))))
     ledger.release(["a"])
     assert (

@@ -13,12 +13,13 @@ from node.machine.rules.onboarding import Limits, Offer, decide, read_offer
 from node.machine.rules.resources import Resources
 from tests.unit.node.machines import FACTS, GIB
 
+BASE = Offer(100, 2 * GIB, 10 * GIB)
 IDLE = Headroom(ram_bytes=15 * GIB)
 
 
 def offer(cpu: Any = 2, ram: Any = 4, disk: Any = 20, gpus: str = "", no_gpu: bool = True) -> Offer:
     resources = {"cpu": {"cores": cpu}, "ram": {"size": ram}, "disk": {"size": disk}}
-    read, reasons = read_offer(resources, gpus, no_gpu, FACTS)
+    read, reasons = read_offer(resources, gpus, no_gpu, FACTS, BASE)
     assert not reasons
     return read
 
@@ -93,8 +94,6 @@ def test_vram_others_use_now_cannot_be_offered() -> None:
 @pytest.mark.parametrize(
     ("resources", "gpus", "no_gpu", "words"),
     [
-        ({"cpu": {"cores": 1}, "ram": {"size": 4}}, "", True, "disk.size is missing"),
-        ({}, "", True, "cpu.cores is missing"),
         ({"cpu": {"cores": "two"}}, "", True, "not a number"),
         ({"ram": {"size": "4 blobs"}}, "", True, "unknown unit"),
         ({"disk": {"size": float("nan")}}, "", True, "not a finite number"),
@@ -105,7 +104,7 @@ def test_vram_others_use_now_cannot_be_offered() -> None:
     ],
 )
 def test_what_cannot_be_read_is_said(resources: Any, gpus: str, no_gpu: bool, words: str) -> None:
-    _, reasons = read_offer(resources, gpus, no_gpu, FACTS)
+    _, reasons = read_offer(resources, gpus, no_gpu, FACTS, BASE)
     assert any(words in reason.message for reason in reasons)
 
 
@@ -116,7 +115,7 @@ def test_gpus_by_identity_in_the_config() -> None:
         "disk": {"size": 4},
         "gpus": [{"uuid": "gpu-A", "vram": "6GiB"}],
     }
-    read, reasons = read_offer(resources, "", False, FACTS)
+    read, reasons = read_offer(resources, "", False, FACTS, BASE)
     assert not reasons
     assert read.gpus == (Gpu(0, "NVIDIA", "A100", "GPU-a", "0000:01:00.0", 6 * GIB),)
 

@@ -49,13 +49,20 @@ class StandIn:
             raise self.NVMLError("GPU is lost")
         return index
 
+    def _unsupported(self, *arguments: object) -> Any:
+        raise self.NVMLError_NotSupported("Not Supported")
+
+    nvmlSystemGetDriverVersion = nvmlSystemGetCudaDriverVersion = _unsupported
+    nvmlDeviceGetMigMode = nvmlDeviceGetCudaComputeCapability = _unsupported
+    nvmlDeviceGetGraphicsRunningProcesses_v3 = nvmlDeviceGetProcessUtilization = _unsupported
+
     def nvmlDeviceGetMaxMigDeviceCount(self, handle: int) -> int:
         return 0
 
     def nvmlDeviceGetMigDeviceHandleByIndex(self, handle: int, index: int) -> Any:
         raise self.NVMLError("Not Found")
 
-    def nvmlDeviceGetComputeRunningProcesses(self, handle: int) -> list[Any]:
+    def nvmlDeviceGetComputeRunningProcesses_v3(self, handle: int) -> list[Any]:
         return []
 
     def nvmlDeviceGetMemoryInfo(self, handle: int) -> Any:
@@ -92,7 +99,7 @@ class StandIn:
 
 def test_the_stand_in_has_the_names_of_the_real_module() -> None:
     names = [name for name in dir(StandIn) if name.lower().startswith("nvml")]
-    assert len(names) == 19
+    assert len(names) == 25
     assert all(hasattr(pynvml, name) for name in names)
     assert issubclass(pynvml.NVMLError_LibraryNotFound, pynvml.NVMLError)
 
@@ -114,7 +121,10 @@ class Sliced(StandIn):
     """As an A100 in MIG mode answers: card 0 has two slices of up to seven, card 1 is whole."""
 
     def nvmlDeviceGetMaxMigDeviceCount(self, handle: int) -> int:
-        return 0 if handle else 7
+        return 7
+
+    def nvmlDeviceGetMigMode(self, handle: int) -> list[int]:
+        return [0, 0] if handle else [1, 1]
 
     def nvmlDeviceGetMigDeviceHandleByIndex(self, handle: int, index: int) -> Any:
         if index not in (0, 2):
@@ -162,7 +172,7 @@ class Spark(StandIn):
     def nvmlDeviceGetPciInfo(self, handle: int) -> Any:
         return SimpleNamespace(busId=b"0000000F:01:00.0")
 
-    def nvmlDeviceGetComputeRunningProcesses(self, handle: int) -> list[Any]:
+    def nvmlDeviceGetComputeRunningProcesses_v3(self, handle: int) -> list[Any]:
         return [SimpleNamespace(pid=7, usedGpuMemory=GIB), SimpleNamespace(pid=8, usedGpuMemory=None)]
 
 

@@ -20,14 +20,14 @@ HELD = Gpu(index=0, vendor="NVIDIA", model="NVIDIA A10", uuid="GPU-0", vram_byte
 class Working(StandIn):
     """Two cards; on the first run processes 7 and 8, the second names its processes without their memory."""
 
-    def nvmlDeviceGetComputeRunningProcesses(self, handle: int) -> list[Any]:
+    def nvmlDeviceGetComputeRunningProcesses_v3(self, handle: int) -> list[Any]:
         if handle == 1:
             return [SimpleNamespace(pid=9, usedGpuMemory=None)]
         return [SimpleNamespace(pid=7, usedGpuMemory=GIB), SimpleNamespace(pid=8, usedGpuMemory=2 * GIB)]
 
 
 def test_the_name_is_the_real_module_s() -> None:
-    assert hasattr(pynvml, "nvmlDeviceGetComputeRunningProcesses")
+    assert hasattr(pynvml, "nvmlDeviceGetComputeRunningProcesses_v3")
 
 
 def test_an_allocation_gets_its_own_memory_and_the_load_of_the_card() -> None:

@@ -37,6 +37,7 @@ FOLDER = ".dms"
 WRAPPER = f"/{FOLDER}/run"
 # The bit of a folder in the modes of Go, in which the engine is written.
 GO_FOLDER = 1 << 31
+DOCKER_SHM_BYTES = 64 << 20
 # The label of a container that further attempts may use, with the fingerprint of what it was created for.
 KEPT = f"{LABEL}.kept"
 # A digest of its proxies and relabelled binds. Earlier releases had neither, so it is no part of the fingerprint.
@@ -346,6 +347,9 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
         config["PidsLimit"] = min(workload.pids_limit, surroundings.pids_max)
     config = merged(config, _as_they_are(workload, "HostConfig"))
     config |= rights(workload, request.allowances, default=request.default_rights)
+    if request.gpus and workload.ipc in ("", "private", "shareable"):
+        # PyTorch's loaders and NCCL crash with Docker's 64 MB. Only its content counts as memory.
+        config.setdefault("ShmSize", max(ram_bytes // 2, DOCKER_SHM_BYTES))
     # A GPU brings devices and groups of its own.
     for option, value in surroundings.host_config.items():
         theirs = config.get(option)

@@ -90,6 +90,7 @@ class HostConfig(TypedDict, total=False):
     DeviceCgroupRules: list[str]
     PidMode: str
     IpcMode: str
+    ShmSize: int
     UsernsMode: str
     UTSMode: str
     CgroupnsMode: str

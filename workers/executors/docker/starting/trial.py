@@ -25,6 +25,7 @@ from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.gpu import gpu_options_on
 from workers.executors.docker.rules import container as provision
+from workers.executors.docker.rules.cuda import check_cuda
 from workers.executors.docker.rules.documents import Config, NewContainer, PathFacts
 from workers.executors.docker.rules.limits import refused, without
 from workers.executors.docker.starting.volumes import passing
@@ -61,6 +62,7 @@ def _try(engine: Engine, request: ExecutionRequest, driver: nvidia.Driver) -> No
             trial = Trial(engine, request, container)
             trial.demand_user()
             trial.demand_command()
+            trial.require_cuda()
     except ExecutorError as error:
         # Not every engine says beforehand which limits it cannot apply.
         missing = refused(error.detail) - engine.lacks
@@ -122,6 +124,10 @@ class Trial:
                 there = there or place
         if not any(map(self._may_come, places)):
             raise no_command(line[0], there)
+
+    def require_cuda(self) -> None:
+        """Raise ExecutorError if the driver of the GPUs is too old for the image."""
+        check_cuda(self._request, self._config.get("Env") or ())
 
     def _lacks(self, file: str, name: str) -> bool:
         """Say whether it is certain that no line of /etc/passwd or /etc/group has the name."""

@@ -19,12 +19,15 @@ from deployments.rules import states
 from deployments.services.stop import stop_ask
 from deployments.storage.files.services import files_in_use
 from deployments.storage.image.selectors import users_of
+from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu, Resources
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import ledger
 from node.models import Image, KeptContainer, Node, Peer
+from node.outside import OUTSIDE
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
+from tests.unit.node.machines import StillProbe, usage
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIB = 1 << 30
@@ -178,8 +181,9 @@ def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment
     assert kept_of([stopped.pk])[stopped.pk] == []
 
 
-def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity) -> None:
+def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity, monkeypatch) -> None:
     cards = [Gpu(index, "NVIDIA", "A10", f"GPU-{index}", vram_bytes=GIB).document() for index in (0, 1)]
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(usage(gpus=tuple(map(GpuUse.parse, cards)))))
     node, ensemble = world.make_node(gpus=cards), tree("db")
     ensemble["allocations"]["db"]["resources"]["gpus"] = [{"vendor": "NVIDIA"}]
 

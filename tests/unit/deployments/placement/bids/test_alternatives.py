@@ -13,10 +13,11 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan.services import plan
 from deployments.rules import states
-from node.machine.rules.gpus import Gpu
+from node.machine.services.hardware import record_sample
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.node.machines import CARD, FACTS, StillProbe
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
@@ -92,11 +93,19 @@ def gpu_nodes(*names: str, **gpu: Any) -> dict[str, Any]:
     }
 
 
-def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(node: Node, owner: Identity) -> None:
+def give_one_gpu_each(monkeypatch, *nodes):
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    for node in nodes:
+        Node.objects.filter(pk=node.pk).update(hardware=FACTS.document())
+        Onboarding.objects.filter(node=node).update(gpus=[CARD.document()])
+        record_sample(node)
+
+
+def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(
+    node: Node, owner: Identity, monkeypatch
+) -> None:
     other = other_machine(2)
-    for number, one in enumerate((node, other)):
-        card = Gpu(0, "NVIDIA", "A100", f"GPU-{number}", "0000:01:00.0", 40 << 30)
-        Onboarding.objects.filter(node=one).update(gpus=[card.document()])
+    give_one_gpu_each(monkeypatch, node, other)
     tree = gpu_nodes("a", "b")
     planned = plan(owner=owner, node=node, ensemble=tree)
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}, planned.reasons
@@ -110,10 +119,10 @@ def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(node: Node, ow
     }
 
 
-def test_three_nodes_with_gpus_do_not_go_to_two_machines_with_one_each(node: Node, owner: Identity) -> None:
-    for number, one in enumerate((node, other_machine(2))):
-        card = Gpu(0, "NVIDIA", "A100", f"GPU-{number}", "0000:01:00.0", 40 << 30)
-        Onboarding.objects.filter(node=one).update(gpus=[card.document()])
+def test_three_nodes_with_gpus_do_not_go_to_two_machines_with_one_each(
+    node: Node, owner: Identity, monkeypatch
+) -> None:
+    give_one_gpu_each(monkeypatch, node, other_machine(2))
     made = world.submit(node, owner, gpu_nodes("a", "b", "c"))
     assert deployment_advance(made.pk) == states.FAILED
     made.refresh_from_db()

@@ -89,7 +89,7 @@ ACTED_ON = {
     "allocations.*.resources.disk.limit": ("deployments/rules/limits.py", "offered.disk_bytes"),
     "allocations.*.resources.ram.size": ("node/machine/rules/resources.py", "ram_bytes"),
     "allocations.*.resources.disk.size": ("node/machine/rules/resources.py", "disk_bytes"),
-    "allocations.*.resources.gpus": ("node/machine/rules/gpus.py", "match_gpus"),
+    "allocations.*.resources.gpus": ("node/machine/rules/gpu_choice.py", "find_mismatch"),
 }
 A = "allocations.a"
 

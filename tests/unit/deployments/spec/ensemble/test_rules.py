@@ -167,7 +167,7 @@ SECOND = BASE["allocations"]["a"]
         (f"{R}/cpu", {"cores": 0}, "allocations.a.resources.cpu.cores", "positive"),
         (f"{R}/cpu", {"cores": "many"}, "allocations.a.resources.cpu.cores", "valid number"),
         (f"{R}/ram", {"size": -1}, "allocations.a.resources.ram.size", "positive"),
-        (f"{R}/gpus", "all", "allocations.a.resources.gpus", "must be a list"),
+        (f"{R}/gpus", "all", "allocations.a.resources.gpus", "names no GPUs"),
         ("nodes/n/allocations", [], "nodes.n.allocations", "at least one"),
         ("nodes/n/allocations", ["b"], "nodes.n.allocations[0]", "no allocation 'b'"),
         ("nodes/m", {"allocations": ["a"]}, "nodes.m.allocations[0]", "on node n already"),

@@ -1,0 +1,21 @@
+"""The type of the option `--gpu`."""
+
+from __future__ import annotations
+
+import click
+
+from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
+from deployments.spec.ensemble.text.shorthand import Unclear
+
+
+class GpuShorthand(click.ParamType[str]):
+    """GPUs such as `2`, `24GB` or `A100:2`."""
+
+    name = "gpus"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return the checked text."""
+        try:
+            return format_gpus(parse_gpus(str(value)))
+        except Unclear as fault:
+            self.fail(str(fault), param, ctx)

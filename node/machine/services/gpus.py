@@ -1,0 +1,65 @@
+"""Reads the states of a node's cards, and stores their faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.rules.product import DMS
+from node.machine.rules.gpu_arithmetic import sort_gpus
+from node.machine.rules.gpu_state import GpuState, find_gpu_states, make_fault_key
+from node.machine.rules.gpus import Gpu
+from node.machine.rules.hardware import GpuUse, HardwareFacts
+from node.machine.services.balance import account_on
+from node.machine.services.hardware import node_event
+from node.machine.services.ledger import lock, offer_of
+from node.machine.signals import freed
+from node.models import Node, Onboarding
+from node.notice.rules.kinds import Kind
+from node.notice.services import mended, notify_operators
+from node.selectors import amount_of
+
+REASON_MAX = 300
+
+
+def read_gpu_states(node: Node, uses: Iterable[GpuUse]) -> list[GpuState]:
+    """Return the state of each card that the machine has, and of each offered one that it has lost."""
+    installed = HardwareFacts.parse(node.hardware).gpus
+    offer = offer_of(node)
+    if offer is None or not offer.gpus:
+        return find_gpu_states(sort_gpus(installed), uses)
+    cards = {gpu.identity: gpu for gpu in (*installed, *amount_of(offer, node).gpus)}
+    held = account_on(node, timezone.now()).list_gpus()
+    return find_gpu_states(sort_gpus(cards.values()), uses, held, offer.gpu_faults)
+
+
+@transaction.atomic
+def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
+    """Take a card out of use, and notify the operators if that is news."""
+    offer, key, reason = lock(node), make_fault_key(gpu), reason[:REASON_MAX]
+    Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults | {key: reason})
+    if key in offer.gpu_faults:
+        return
+    node_event(node, "hardware", f"{gpu.label} is faulty: {reason}")
+    notify_operators(
+        Kind.GPU_FAULTY,
+        key=f"{node.pk}:{key}",
+        title=f"{gpu.label} of {node.name} is faulty",
+        text=f"It gets no work until it passes a check: {reason}. Run {DMS} doctor on that machine. "
+        f"If you have replaced the card, run {DMS} machines onboard --gpus all.",
+        path=f"/nodes/{node.pk}/",
+    )
+
+
+@transaction.atomic
+def clear_gpu_fault(node: Node, key: str, event: str) -> None:
+    """Forget the fault of a card, so that waiting work may have it. `event` is the line for the node's timeline."""
+    offer = lock(node)
+    if offer.gpu_faults.pop(key, None) is None:
+        return
+    Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults)
+    node_event(node, "hardware", event)
+    mended(Kind.GPU_FAULTY, key=f"{node.pk}:{key}")
+    freed.send(sender=None, node_id=node.pk)

@@ -1,0 +1,217 @@
+"""A lent gaming PC, from the driver to the container. Its cards are simulated, except in the test marked `gpu`."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import docker
+import pytest
+
+from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.testbed import release
+from tests.integration.test_containers_upgraded import run_release
+from tests.launcher.newer.running import ENGINE_VARIABLE
+from tests.support.engine import traits
+from tests.support.gpus.machines import GAME, GAMING_PC
+from tests.support.gpus.simulation import Simulation
+from tests.support.releases import V0_4, source_of
+from tests.support.require import ROOT, require
+from tests.support.services import wait_for
+from tests.support.site import running_site
+
+pytestmark = [pytest.mark.xdist_group("gpus"), pytest.mark.timeout(600)]
+IMAGE = "dms.local/base:1"
+LIST_CARDS = "ls /dev | grep -E 'nvidia[0-9]|dxg'"
+USES_CDI = ENGINE_VARIABLE in os.environ
+
+
+@pytest.fixture(scope="module")
+def simulation(tmp_path_factory):
+    require("docker")
+    machine = Simulation(tmp_path_factory.mktemp("gpus"), GAMING_PC)
+    machine.write_library_cache()
+    if not USES_CDI:
+        yield machine
+        return
+    file = Path(engine_socket()).with_name("run") / "cdi/simulated.json"
+    machine.write_cdi_file(file)
+    with closing(docker.from_env()) as client:
+        wait_for(lambda: traits(client).nvidia_names(), what="the engine's look at the CDI file")
+    yield machine
+    file.unlink()
+
+
+@contextmanager
+def lend_machine(environment):
+    with running_site(environment) as lender, running_site() as borrower:
+        lender.cli("machines", "onboard")
+        lender.cli("capability", "--price", "3600 EUR per GPU")
+        borrower.cli("join", lender.json("invite", "--pool")["Link"], "--yes")
+        yield lender, borrower
+
+
+@pytest.fixture(scope="module")
+def sites(simulation):
+    with lend_machine(simulation.environment) as both:
+        yield both
+
+
+@pytest.fixture
+def lender(sites, simulation):
+    """The gaming PC, once both of its cards are free."""
+    for index, card in enumerate(GAMING_PC.cards):
+        simulation.change_card(index, **vars(card))
+    wait_for(lambda: read_statuses(sites[0]) == ["free"] * 2, what="two free cards", timeout_s=120, every_s=1)
+    return sites[0]
+
+
+@pytest.fixture
+def borrower(sites, lender):
+    return sites[1]
+
+
+def read_statuses(site):
+    return [report["Status"] for report in site.ask("/dms/node/hardware/usage")["GPUs"][:2]]
+
+
+def run_script(site, script, *options, check=True):
+    return site.cli("run", "--yes", *options, IMAGE, "sh", "-c", script, check=check)
+
+
+def find_deployment(site, name):
+    return next(row for row in site.read("/deployments/")["items"] if row["name"] == name)
+
+
+def sleep_and_wake(site, while_asleep=lambda: None):
+    """Return the cards of both starts of a workspace, as it has written them into its own files."""
+    script = f"{LIST_CARDS} >> /cards; exec sleep 9999"
+    run_script(site, script, "--gpu", "1", "--name", "workspace", "--sleep-after", "20s")
+    wait_for(
+        lambda: find_deployment(site, "workspace")["status"] == "Completed",
+        what="sleep",
+        timeout_s=240,
+        every_s=2,
+    )
+    while_asleep()
+    both = "until [ $(wc -l < /cards) = 2 ]; do sleep 0.1; done; cat /cards"
+    cards = site.cli("exec", "workspace", "--", "sh", "-c", both).stdout.split()
+    site.cli("delete", "workspace", "--stop")
+    return cards
+
+
+def read_checks(site):
+    # `site.cli` forks, and only a new program reads LD_LIBRARY_PATH.
+    report = json.loads(run_release(site, ROOT, "doctor", "--gpu", "--json"))
+    return {check["name"]: check for check in report["checks"]}
+
+
+def compare_statements(lender, borrower):
+    lender.cli("costs", "close", borrower.document["did"])
+    (number,) = (statement["ID"] for statement in lender.json("costs", "list")["Statements"])
+    wait_for(
+        lambda: lender.json("costs", "show", number)["State"] == "unpaid", what="both signatures", every_s=2
+    )
+    given, received = (site.cli("costs", "show", number, "--signed").stdout for site in (lender, borrower))
+    assert given == received
+    lines = json.loads(given)["statement"]["lines"]
+    assert any(line["provider"]["seconds"] for line in lines)
+    for line in lines:
+        cards = 2 if line["name"] == "pair" else 1
+        assert line["provider"] == line["requestor"]
+        assert float(line["provider"]["amount"]) == cards * line["provider"]["seconds"]
+
+
+def test_job_sees_only_its_card_and_has_usable_shared_memory(borrower):
+    assert "1 of 1 NVIDIA GeForce RTX 4090" in borrower.cli("machines").stdout
+    script = f"{LIST_CARDS}; df -m /dev/shm | awk 'NR == 2 {{print $2}}'"
+    card, shared_mib = run_script(borrower, script, "--gpu", "24GB").stdout.split()
+    assert card == "nvidia1" and int(shared_mib) >= 2048
+
+
+def test_workspace_wakes_on_the_other_card_while_the_owner_plays(borrower, simulation):
+    assert sleep_and_wake(borrower, lambda: simulation.change_card(0, processes=(GAME,))) == [
+        "nvidia0",
+        "nvidia1",
+    ]
+
+
+@pytest.mark.parametrize("options", [(), ("--sleep-after", "1h")], ids=["task", "workspace"])
+def test_work_continues_on_the_other_card_when_its_own_is_lost(lender, borrower, simulation, options):
+    script = f"{LIST_CARDS} >> /cards; cat /cards | xargs; exec sleep 9999"
+    run_script(borrower, script, "--gpu", "1", "--name", "training", "--detach", *options)
+    wait_for(
+        lambda: find_deployment(borrower, "training")["status"] == "Running", what="the start", every_s=1
+    )
+    simulation.change_card(0, lost=True)
+    wait_for(
+        lambda: read_statuses(lender) == ["faulty", "held"], what="the other card", timeout_s=120, every_s=1
+    )
+    expected = "nvidia0 nvidia1" if options else "nvidia1"
+    wait_for(
+        lambda: expected in borrower.cli("logs", "training", check=False).stdout, what="its log", every_s=2
+    )
+    assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
+    borrower.cli("delete", "training", "--stop")
+
+
+@pytest.mark.skipif(USES_CDI, reason="with CDI, the node does not look at device files")
+def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, simulation):
+    simulation.change_card(0, has_device_file=False)
+    assert run_script(borrower, LIST_CARDS, "--gpu", "1").stdout == "nvidia1\n"
+    assert read_statuses(lender)[0] == "faulty"
+
+
+def test_wrong_command_takes_no_card_out(lender, borrower):
+    assert (
+        borrower.cli("run", "--yes", "--gpu", "1", IMAGE, "nvidia-container-cli", check=False).returncode
+        == 127
+    )
+    assert "faulty" not in read_statuses(lender)
+
+
+def test_doctor_proves_each_free_card(lender, simulation):
+    simulation.change_card(1, miscalculates=True)
+    checks = read_checks(lender)
+    assert checks["container"]["ok"] and checks["gpu"]["detail"].startswith("NVIDIA GPU")
+    assert checks["gpu_0"]["detail"].endswith("free; a container got it; it computes correctly")
+    assert not checks["gpu_1"]["ok"] and "wrong results" in checks["gpu_1"]["detail"]
+
+
+def test_both_sites_agree_on_the_statement(lender, borrower):
+    run_script(borrower, "sleep 2", "--gpu", "2", "--name", "pair")
+    compare_statements(lender, borrower)
+
+
+@pytest.mark.skipif(not USES_CDI, reason="release 0.4 finds simulated cards only by CDI: --engine docker-28")
+def test_sites_of_0_4_and_0_5_run_gpu_work_for_each_other(lender, simulation, tmp_path):
+    release.unpack(str(source_of(V0_4)), source := tmp_path / "release")
+    with running_site(simulation.environment, start=False) as older:
+        run_release(older, source, "up", "--detach", "--port", "0")
+        run_release(older, source, "join", lender.json("invite", "--pool")["Link"], "--yes")
+        assert "RTX 4090" in run_release(older, source, "machines")
+        assert (
+            run_release(older, source, "run", "--yes", "--gpu", "1", IMAGE, "sh", "-c", LIST_CARDS)
+            == "nvidia0\n"
+        )
+
+        run_release(older, source, "onboard", "--gpus", "1")
+        lender.cli("machines", "onboard", "--no-gpu")
+        try:
+            assert run_script(lender, LIST_CARDS, "--gpu", "4090").stdout == "nvidia1\n"
+            assert "needs release 0.5.0" in run_script(lender, "true", "--gpu", "24GB", check=False).stderr
+        finally:
+            lender.cli("machines", "onboard", "--gpus", "all")
+
+
+@pytest.mark.gpu
+def test_same_journey_on_real_hardware():
+    require("gpu")
+    require("docker")
+    with lend_machine({}) as (lender, borrower):
+        assert any("it computes correctly" in check["detail"] for check in read_checks(lender).values())
+        assert len(run_script(borrower, LIST_CARDS, "--gpu", "1").stdout.split()) == 1
+        assert len(sleep_and_wake(borrower)) == 2
+        compare_statements(lender, borrower)

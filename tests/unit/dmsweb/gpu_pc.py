@@ -1,0 +1,101 @@
+"""A typical PC whose GPUs are simulated below the real pynvml."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.given import read_given
+from deployments.placement.plan.services import plan
+from node.actors.registry import REGISTRY, Call
+from node.machine.services import hardware
+from node.models import Node
+from tests.support.gpus.simulation import Simulation
+from tests.unit.deployments import world
+from workers.probes import MachineProbe
+
+if TYPE_CHECKING:
+    from tests.unit.dmsweb.conftest import People
+
+GIB = 1 << 30
+
+
+class PcProbe(MachineProbe):
+    """Measures the GPUs, and reports 16 threads, 32 GB of memory and a half-full disk beside them."""
+
+    ram_bytes, ram_used_bytes = 31 * GIB, 6 * GIB
+
+    def hardware(self):
+        return super().hardware() | {
+            "cpu": {"cores": 16},
+            "ram": {"size": self.ram_bytes},
+            "disk": {"size": 930 * GIB},
+        }
+
+    def usage(self):
+        return super().usage() | {
+            "ram": {"size": self.ram_bytes, "used": self.ram_used_bytes},
+            "disk": {"size": 930 * GIB, "used": 480 * GIB, "free": 400 * GIB},
+        }
+
+
+@dataclass
+class Pc:
+    people: People
+    simulation: Simulation
+    probe: PcProbe
+
+    @property
+    def node(self):
+        return Node.objects.get()
+
+    def install(self, machine):
+        self.simulation.install(machine)
+        self.measure()
+
+    def change_card(self, index, **changes):
+        self.simulation.change_card(index, **changes)
+        self.measure()
+
+    def measure(self):
+        hardware.record_sample(self.node)
+        hardware.record_facts(self.node)
+
+    def invoke(self, path, **payload):
+        behavior = REGISTRY.get(path)
+        call = Call(invoker=self.people.identity("alice"), node=self.node, now=timezone.now())
+        return behavior.handler(call, behavior.request.model_validate(payload)).wire()
+
+    def onboard(self, **choices):
+        return self.invoke("/dms/node/onboarding/onboard", **choices)["config"]["onboarded_resources"]
+
+    def list_kinds(self):
+        return self.invoke("/dms/node/deployment/plan/machines")["Sites"][0]["Machines"][0]["GPUs"]
+
+    def plan(self, ensemble):
+        """Return why the ensemble does not fit; empty if it does."""
+        result = plan(owner=self.people.identity("alice"), node=self.node, ensemble=read_given(ensemble))
+        return "" if result.placeable else result.reasons[0]["message"]
+
+    def advance(self, deployment):
+        return deployment_advance(deployment.pk)
+
+    def place(self, ensemble, **options):
+        deployment = world.submit(self.node, self.people.identity("alice"), ensemble, **options)
+        self.advance(deployment)
+        return deployment
+
+
+def make_job(gpus, kind="task", **execution):
+    main = world.allocation(
+        kind, executor="docker", execution={"type": "docker", "image": "train:1"} | execution
+    )
+    main["resources"]["gpus"] = gpus
+    return world.ensemble({"main": main})
+
+
+def list_cards(deployment):
+    return [gpu.index for gpu in deployment.allocations.get(name="main").resources.gpus]

@@ -1,0 +1,101 @@
+"""Work whose card fails gets another one, and loses no kept files."""
+
+from __future__ import annotations
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.rules.failures import Cause
+from deployments.services.stop import stop_ask
+from node.machine.services.gpus import record_gpu_fault
+from node.machine.services.hardware import usage_now
+from node.notice.models import Notice
+from tests.support.gpus.machines import GAMING_PC, MACHINES
+from tests.unit.deployments import world
+from tests.unit.dmsweb.gpu_pc import list_cards, make_job
+from workers.executors.base import ExecutorError
+from workers.runner.gpu_faults import GpuWatch, examine_gpus_after, list_attempts_on, require_working_gpus
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def _onboarded(pc):
+    pc.onboard()
+
+
+def run(pc, ensemble):
+    deployment = pc.place(ensemble)
+    for allocation in deployment.allocations.all():
+        world.started(allocation)
+    assert pc.advance(deployment) == "Running"
+    return deployment
+
+
+def fail_card(pc, deployment):
+    allocation = deployment.allocations.get(name="main")
+    record_gpu_fault(pc.node, allocation.resources.gpus[0], "it has no device file")
+    world.ended(allocation, Cause.GPU_FAILED, None)
+    return pc.advance(deployment)
+
+
+@pytest.mark.parametrize("keep_container", [False, True])
+def test_launch_tries_each_card_once_and_then_blames_the_machine(pc, keep_container):
+    job = pc.place(make_job(1, keep_container=keep_container))
+    fail_card(pc, job)
+    assert list_cards(job) == [1]
+    assert fail_card(pc, job) == "Failed"
+    job.refresh_from_db()
+    assert "a fault has taken out 2 (it has no device file)" in job.reason
+    assert "doctor" in job.reasons[0]["hint"]
+
+
+def test_running_job_gets_another_card_beside_its_neighbour(pc):
+    allocations = make_job(1)["allocations"] | {"database": world.allocation("service")}
+    job = run(pc, world.ensemble(allocations))
+    fail_card(pc, job)
+    assert list_cards(job) == [1]
+    assert job.instances.get(name="database").status == "running"
+
+
+@pytest.mark.parametrize("at_a_later_start", [False, True])
+def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
+    workspace = run(pc, make_job(1, "service", keep_container=True))
+    if at_a_later_start:
+        stop_ask(workspace, "enough")
+        pc.advance(workspace)
+        world.ended(workspace.allocations.get(), Cause.STOPPED)
+        pc.advance(workspace)
+        deployment_start(workspace.pk, actor="", name="alice", now=timezone.now())
+        pc.advance(workspace)
+    fail_card(pc, workspace)
+    assert list_cards(workspace) == [1]
+    world.started(workspace.instances.get())
+    assert pc.advance(workspace) == "Running"
+
+
+def test_crash_is_blamed_on_the_card_only_if_that_is_lost(pc):
+    allocation, crash = (
+        run(pc, make_job(1)).allocations.get(),
+        Ending(Cause.EXIT_CODE, "nvidia-container-cli", 1),
+    )
+    assert examine_gpus_after(allocation, crash) == crash
+    pc.install(MACHINES["mismatched driver"])
+    assert examine_gpus_after(allocation, crash) == crash
+    pc.install(MACHINES["lost card"])
+    assert examine_gpus_after(allocation, crash).cause is Cause.GPU_FAILED
+    pc.install(GAMING_PC)
+    with pytest.raises(ExecutorError, match="does not report it"):
+        require_working_gpus(allocation)
+
+
+@pytest.mark.parametrize(("machine", "notices", "ended"), [("lost card", 1, 1), ("mismatched driver", 2, 0)])
+def test_owner_is_notified_once_and_a_driver_update_ends_no_job(pc, machine, notices, ended):
+    run(pc, make_job(1))
+    pc.install(MACHINES[machine])
+    watch, uses = GpuWatch(), usage_now(pc.node).gpus
+    assert watch.review(pc.node, uses) == []
+    assert len(list(list_attempts_on(pc.node, watch.review(pc.node, uses)))) == ended
+    assert Notice.objects.filter(kind="gpu_faulty").count() == notices

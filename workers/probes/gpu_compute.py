@@ -1,0 +1,58 @@
+"""Lets the first GPU in CUDA_VISIBLE_DEVICES square some numbers, and exits with 1 unless all results are right.
+
+It is a separate program for the same reasons as `gpu_copies`. The driver itself compiles the kernel.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+
+from workers.probes.gpu_copies import DriverError, ask, driver, open_first_gpu
+
+THREADS = 256
+KERNEL = b"""
+.version 6.0
+.target sm_50
+.address_size 64
+.visible .entry square(.param .u64 results)
+{
+    .reg .u32 number, product;
+    .reg .u64 address;
+    ld.param.u64 address, [results];
+    cvta.to.global.u64 address, address;
+    mov.u32 number, %tid.x;
+    mad.wide.u32 address, number, 4, address;
+    mul.lo.u32 product, number, number;
+    st.global.u32 [address], product;
+    ret;
+}
+"""
+
+
+def compute_squares(library: ctypes.CDLL) -> list[int]:
+    """Return what the GPU makes of the numbers below THREADS. Raise DriverError."""
+    open_first_gpu(library)
+    module, kernel, on_device = ctypes.c_void_p(), ctypes.c_void_p(), ctypes.c_uint64()
+    results = (ctypes.c_uint32 * THREADS)()
+    size = ctypes.c_size_t(ctypes.sizeof(results))
+    ask(library, "cuModuleLoadData", ctypes.byref(module), KERNEL)
+    ask(library, "cuModuleGetFunction", ctypes.byref(kernel), module, b"square")
+    ask(library, "cuMemAlloc_v2", ctypes.byref(on_device), size)
+    grid, block, arguments = (1, 1, 1), (THREADS, 1, 1), (ctypes.c_void_p * 1)(ctypes.addressof(on_device))
+    ask(library, "cuLaunchKernel", kernel, *grid, *block, 0, None, arguments, None)
+    ask(library, "cuMemcpyDtoH_v2", results, on_device, size)  # waits for the kernel
+    return list(results)
+
+
+def main() -> None:
+    """Exit with the reason if the GPU fails."""
+    try:
+        if compute_squares(driver()) != [number**2 for number in range(THREADS)]:
+            sys.exit("it computes wrong results")
+    except DriverError as error:
+        sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,199 @@
+"""Reads NVIDIA's GPUs through its management library. `library` is always the module `pynvml`.
+
+Most machines have no NVIDIA driver, so its absence is not an error. Each call looks for the library again.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+
+from node.machine.rules.gpus import NVIDIA, Gpu, GpuTraits
+from node.machine.rules.hardware import GpuUse
+from workers.probes.cgroup import text_of
+
+VERSION_MISMATCH: Final = 18  # NVML_ERROR_LIB_RM_VERSION_MISMATCH
+NEEDS_RESTART: Final = "the NVIDIA driver was updated, and works only after a restart of the machine"
+LOAD_WINDOW_S: Final = 10
+_DELETED_LIBRARY: Final = re.compile(r" (/\S*/libnvidia-ml\.so\S*) \(deleted\)")
+
+
+class DriverError(Exception):
+    """The driver is installed, but does not work."""
+
+
+@dataclass(frozen=True, slots=True)
+class GpuProcess:
+    """The use of a GPU by one process. None means that the driver does not report the figure."""
+
+    memory_bytes: int | None
+    busy_percent: float | None = None
+
+
+def read_nvidia_gpus(library: Any) -> tuple[list[GpuUse], dict[int, str]]:
+    """Return the GPUs that answer, and the problems of the others by their indexes. Raise DriverError."""
+    uses, problems = list[GpuUse](), dict[int, str]()
+    with _open_driver(library) as count:
+        if count and _was_library_replaced():
+            raise DriverError(NEEDS_RESTART)
+        for index, handle, card in _list_devices(library, count, problems):
+            with _note_problem(library, index, problems):
+                uses.append(_read_device(library, index, handle, card))
+    return uses, problems
+
+
+def read_gpu_processes(library: Any) -> dict[str, dict[int, GpuProcess]]:
+    """Return the processes by GPU (its UUID) and process id. A GPU that does not list them is left out."""
+    by_gpu = {}
+    with suppress(DriverError), _open_driver(library) as count:
+        for _, handle, _ in _list_devices(library, count, {}):
+            with suppress(library.NVMLError):
+                loads = _read_process_loads(library, handle)
+                by_gpu[_decode(library.nvmlDeviceGetUUID(handle))] = {
+                    pid: GpuProcess(size, loads.get(pid, 0.0) if loads else None)
+                    for pid, size in _read_process_memory(library, handle).items()
+                }
+    return by_gpu
+
+
+@contextmanager
+def _open_driver(library: Any) -> Iterator[int]:
+    """Yield the number of cards."""
+    try:
+        library.nvmlInit()
+    except library.NVMLError_LibraryNotFound:
+        yield 0
+        return
+    except library.NVMLError as error:
+        if getattr(error, "value", None) == VERSION_MISMATCH:
+            raise DriverError(NEEDS_RESTART) from error
+        raise DriverError(f"the NVIDIA driver is installed but does not answer: {error}") from error
+    try:
+        yield library.nvmlDeviceGetCount()
+    finally:
+        library.nvmlShutdown()
+
+
+def _was_library_replaced() -> bool:
+    """Say whether the driver was updated. This process still has the old library, but containers get the new one."""
+    deleted = _DELETED_LIBRARY.search(text_of(Path("/proc/self/maps")))
+    return deleted is not None and not Path(deleted[1]).exists()
+
+
+@contextmanager
+def _note_problem(library: Any, index: int, problems: dict[int, str]) -> Iterator[None]:
+    try:
+        yield
+    except library.NVMLError as error:
+        problems[index] = f"NVIDIA GPU {index} does not answer: {error}"
+
+
+def _list_devices(library: Any, count: int, problems: dict[int, str]) -> list[tuple[int, Any, Any]]:
+    """Return the index and handle of each GPU that programs can use, with the handle of its card.
+
+    A card that is divided into slices (MIG) is used only through these. Their indexes follow those of all cards.
+    """
+    devices, next_index = [], count
+    for index in range(count):
+        with _note_problem(library, index, problems):
+            card = library.nvmlDeviceGetHandleByIndex(index)
+            is_divided, _pending = _ask(library, library.nvmlDeviceGetMigMode, card) or (False, False)
+            if not is_divided:
+                devices.append((index, card, card))
+                continue
+            for number in range(library.nvmlDeviceGetMaxMigDeviceCount(card)):
+                with suppress(library.NVMLError):  # there may be fewer
+                    handle = library.nvmlDeviceGetMigDeviceHandleByIndex(card, number)
+                    devices.append((next_index, handle, card))
+                    next_index += 1
+    return devices
+
+
+def _read_device(library: Any, index: int, handle: Any, card: Any) -> GpuUse:
+    processes = _ask(library, _read_process_memory, library, handle)
+    size = used = 0
+    with suppress(library.NVMLError_NotSupported):
+        memory = library.nvmlDeviceGetMemoryInfo(handle)
+        size, used = int(memory.total), int(memory.used)
+    if unified := not size:
+        size, used = psutil.virtual_memory().total, sum(filter(None, (processes or {}).values()))
+    try:
+        pci_address = _decode(library.nvmlDeviceGetPciInfo(card).busId).lower()
+    except library.NVMLError_NotSupported:
+        pci_address = ""  # that of a Jetson is a part of the processor
+    gpu = Gpu(
+        index=index,
+        vendor=NVIDIA,
+        model=_decode(library.nvmlDeviceGetName(handle)),
+        uuid=_decode(library.nvmlDeviceGetUUID(handle)),
+        pci_address=pci_address,
+        vram_bytes=size,
+        unified=unified,
+        traits=_read_traits(library, card, size),
+    )
+    rates = _ask(library, library.nvmlDeviceGetUtilizationRates, handle)  # slices have none
+    return GpuUse(
+        gpu,
+        used,
+        None if rates is None else float(rates.gpu),
+        temperature_celsius=_ask(
+            library, library.nvmlDeviceGetTemperature, card, library.NVML_TEMPERATURE_GPU
+        ),
+        power_watts=_convert_milliwatts(_ask(library, library.nvmlDeviceGetPowerUsage, card)),
+        power_limit_watts=_convert_milliwatts(_ask(library, library.nvmlDeviceGetEnforcedPowerLimit, card)),
+        process_count=None if processes is None else len(processes),
+    )
+
+
+def _read_traits(library: Any, card: Any, memory_bytes: int) -> GpuTraits:
+    cuda = _ask(library, library.nvmlSystemGetCudaDriverVersion)  # 12040 means 12.4
+    capability = _ask(library, library.nvmlDeviceGetCudaComputeCapability, card)
+    return GpuTraits(
+        memory_bytes=memory_bytes,
+        driver=_decode(_ask(library, library.nvmlSystemGetDriverVersion) or ""),
+        cuda=f"{cuda // 1000}.{cuda % 1000 // 10}" if cuda else "",
+        compute_capability=".".join(map(str, capability or ())),
+    )
+
+
+def _read_process_memory(library: Any, handle: Any) -> dict[int, int | None]:
+    # With an old driver, the names without a version raise an error that is no NVMLError.
+    computing = library.nvmlDeviceGetComputeRunningProcesses_v3(handle)
+    try:
+        drawing = library.nvmlDeviceGetGraphicsRunningProcesses_v3(handle)
+    except library.NVMLError_NotSupported:
+        drawing = []
+    return {int(process.pid): process.usedGpuMemory for process in (*drawing, *computing)}
+
+
+def _read_process_loads(library: Any, handle: Any) -> dict[int, float]:
+    """Return the highest recent load of each process that had any."""
+    since_us = int((time.time() - LOAD_WINDOW_S) * 1e6)
+    loads: dict[int, float] = {}
+    for sample in _ask(library, library.nvmlDeviceGetProcessUtilization, handle, since_us) or ():
+        if sample.pid:
+            loads[sample.pid] = max(loads.get(sample.pid, 0.0), float(sample.smUtil))
+    return loads
+
+
+def _ask(library: Any, question: Callable[..., Any], *arguments: object) -> Any:
+    """Return the driver's answer; None if this card or this version of the driver has none."""
+    try:
+        return question(*arguments)
+    except library.NVMLError:
+        return None
+
+
+def _convert_milliwatts(milliwatts: int | None) -> float | None:
+    return None if milliwatts is None else milliwatts / 1_000
+
+
+def _decode(value: bytes | str) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)

@@ -1,0 +1,124 @@
+"""Finds this node's faulty cards, tells their failures from those of workloads, and puts them back into use.
+
+No error message is trusted, because a guest can choose its words. A card is faulty only if the driver has lost it, or
+if the node's own container fails with it and runs without it.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from django.conf import settings
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.models import Allocation
+from deployments.rules.failures import CRASHES, Cause
+from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_fault_key
+from node.machine.rules.gpus import Gpu
+from node.machine.rules.hardware import GpuUse, HardwareFacts
+from node.machine.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
+from node.machine.services.hardware import probe, record_sample, usage_now
+from node.machine.services.ledger import offer_of
+from node.models import Node
+from node.selectors import amount_of
+from workers.executors.base import ExecutorError
+from workers.executors.docker.self_test import TrialError, find_gpu_problem
+
+logger = logging.getLogger(__name__)
+
+
+def require_working_gpus(allocation: Allocation) -> None:
+    """Raise ExecutorError if a granted card is faulty. Its container might start, and compute on the CPU."""
+    if not (granted := {gpu.identity for gpu in allocation.resources.gpus}):
+        return
+    for state in read_gpu_states(allocation.node, usage_now(allocation.node).gpus):
+        if state.gpu.identity in granted and state.status is GpuStatus.FAULTY:
+            raise ExecutorError(Cause.GPU_FAILED, f"{state.gpu.label}: {state.reason}")
+
+
+def examine_gpus_after(allocation: Allocation, ending: Ending) -> Ending:
+    """Return the end of an attempt, with a faulty card as its cause if there is one. That card is taken out."""
+    if not allocation.resources.gpus:
+        return ending
+    # With the last sample, the load of this attempt would look like that of the machine's owner.
+    reported = {Gpu.parse(use).identity for use in record_sample(allocation.node).gpus}
+    # Running programs outlast an update of the driver, so that explains no crash.
+    may_be_lost = ending.cause in CRASHES | {Cause.KILLED} and not _read_driver_problem()
+    result = ending
+    for gpu in allocation.resources.gpus:
+        problem = None
+        if ending.cause is Cause.START_FAILED:
+            problem = _check_card(gpu)
+        elif may_be_lost and gpu.identity not in reported:
+            problem = NOT_REPORTED
+        if problem:
+            with suppress(Refusal):  # an attempt that was written off may outlast the offer
+                record_gpu_fault(allocation.node, gpu, problem)
+            result = replace(ending, cause=Cause.GPU_FAILED, detail=f"{gpu.label}: {problem}")
+    return ending if allocation.stopping else result
+
+
+@dataclass(slots=True)
+class GpuWatch:
+    """Compares each sample with the offered cards. `checked_at` has the last check of each faulty one."""
+
+    missing_before: frozenset[Gpu] = frozenset()
+    checked_at: dict[str, float] = field(default_factory=dict)
+
+    def review(self, node: Node, uses: Iterable[GpuUse]) -> list[Gpu]:
+        """Record new faults, and check the known ones again. Return the cards on which nothing can still compute."""
+        if (offer := offer_of(node)) is None:
+            return []
+        reported, missing = {use.gpu.identity for use in uses}, set()
+        for gpu in amount_of(offer, node).gpus:
+            key = make_fault_key(gpu)
+            if gpu.identity not in reported:
+                self.checked_at.pop(key, None)
+                reason = _read_driver_problem() or NOT_REPORTED
+                if offer.gpu_faults.get(key) != reason:
+                    record_gpu_fault(node, gpu, reason)
+                if reason == NOT_REPORTED:
+                    missing.add(gpu)
+            elif key in offer.gpu_faults:
+                self._check_again(node, gpu, key)
+        lost = list(missing & self.missing_before)  # one sample may be a glitch
+        self.missing_before = frozenset(missing)
+        return lost
+
+    def _check_again(self, node: Node, gpu: Gpu, key: str) -> None:
+        if key in self.checked_at and time.monotonic() < self.checked_at[key] + NUMBERS.gpu_recheck_s:
+            return
+        problem = _check_card(gpu)
+        self.checked_at[key] = time.monotonic()
+        if problem:
+            record_gpu_fault(node, gpu, problem)
+        elif problem is not None:
+            clear_gpu_fault(node, key, f"{gpu.label} works again")
+
+
+def list_attempts_on(node: Node, lost: Iterable[Gpu]) -> Iterator[tuple[str, str, str]]:
+    """Yield executor, execution id and reason for each running attempt that holds a lost card."""
+    running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING).defer("spec")
+    for card in lost:
+        for allocation in running:
+            if any(gpu.identity == card.identity for gpu in allocation.resources.gpus):
+                yield allocation.executor, allocation.execution_id, f"{card.label}: {NOT_REPORTED}"
+
+
+def _read_driver_problem() -> str:
+    return HardwareFacts.parse(probe().hardware()).gpu_driver_problem
+
+
+def _check_card(gpu: Gpu) -> str | None:
+    """Return the card's problem; empty if it has none, and None if that is not known."""
+    try:
+        return find_gpu_problem(settings.DMS_HOME.root, gpu)
+    except TrialError as error:
+        logger.warning("%s cannot be checked, because no container runs: %s", gpu.label, error)
+        return None
