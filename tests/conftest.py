@@ -36,6 +36,8 @@ OWN_QUERIES = frozenset(
         "accounts",
         "api_tokens",
         "audit_changes",
+        "gpu_faults",
+        "gpu_placement",
         "backup_archive",
         "login",
         "long_lists",

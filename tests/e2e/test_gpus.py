@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -77,8 +78,8 @@ def read_statuses(site):
     return [report["Status"] for report in site.ask("/dms/node/hardware/usage")["GPUs"][:2]]
 
 
-def run_script(site, script, *options, check=True):
-    return site.cli("run", "--yes", *options, IMAGE, "sh", "-c", script, check=check)
+def run_script(site, script, *options, **how):
+    return site.cli("run", "--yes", *options, IMAGE, "sh", "-c", script, **how)
 
 
 def find_deployment(site, name):
@@ -138,29 +139,39 @@ def test_workspace_wakes_on_the_other_card_while_the_owner_plays(borrower, simul
     ]
 
 
-@pytest.mark.parametrize("options", [(), ("--sleep-after", "1h")], ids=["task", "workspace"])
-def test_work_continues_on_the_other_card_when_its_own_is_lost(lender, borrower, simulation, options):
-    script = f"{LIST_CARDS} >> /cards; cat /cards | xargs; exec sleep 9999"
-    run_script(borrower, script, "--gpu", "1", "--name", "training", "--detach", *options)
-    wait_for(
-        lambda: find_deployment(borrower, "training")["status"] == "Running", what="the start", every_s=1
-    )
+def lose_first_card(simulation, site, name):
+    wait_for(lambda: "nvidia0" in site.cli("logs", name, check=False).stdout, what="the start", every_s=2)
     simulation.change_card(0, lost=True)
+
+
+def test_run_follows_its_task_to_the_other_card_when_the_first_is_lost(lender, borrower, simulation):
+    script = f"{LIST_CARDS}; if [ -e /dev/nvidia0 ]; then sleep 9999; fi"
+    with ThreadPoolExecutor() as pool:
+        run = pool.submit(run_script, borrower, script, "--gpu", "1", "--name", "training")
+        lose_first_card(simulation, borrower, "training")
+    assert run.result().stdout == "nvidia0\nnvidia1\n"
+    assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
+
+
+def test_workspace_keeps_its_files_when_its_card_is_lost(lender, borrower, simulation):
+    script = f"{LIST_CARDS} >> /cards; cat /cards | xargs; exec sleep 9999"
+    run_script(borrower, script, "--gpu", "1", "--name", "notebook", "--sleep-after", "1h")
+    lose_first_card(simulation, borrower, "notebook")
     wait_for(
         lambda: read_statuses(lender) == ["faulty", "held"], what="the other card", timeout_s=120, every_s=1
     )
-    expected = "nvidia0 nvidia1" if options else "nvidia1"
     wait_for(
-        lambda: expected in borrower.cli("logs", "training", check=False).stdout, what="its log", every_s=2
+        lambda: "nvidia0 nvidia1" in borrower.cli("logs", "notebook", check=False).stdout,
+        what="its log",
+        every_s=2,
     )
-    assert "is faulty" in json.dumps(lender.ask("/dms/notice/list"))
-    borrower.cli("delete", "training", "--stop")
+    borrower.cli("delete", "notebook", "--stop")
 
 
 @pytest.mark.skipif(USES_CDI, reason="with CDI, the node does not look at device files")
 def test_job_is_placed_again_when_a_card_fails_at_the_start(lender, borrower, simulation):
     simulation.change_card(0, has_device_file=False)
-    assert run_script(borrower, LIST_CARDS, "--gpu", "1").stdout == "nvidia1\n"
+    assert run_script(borrower, f"{LIST_CARDS}; cat", "--gpu", "1", stdin="input").stdout == "nvidia1\ninput"
     assert read_statuses(lender)[0] == "faulty"
 
 

@@ -49,14 +49,17 @@ class Feeder:
 
     def __init__(self, session: Session, deployment: str) -> None:
         self.problem: Refusal | None = None
+        self.has_attached = False
         self._session = session
         self._deployment = deployment
         self._over = threading.Event()
-        self._thread = threading.Thread(target=self._feed, name="stdin", daemon=True)
+        self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Start to send, as soon as the allocation runs."""
-        self._thread.start()
+        """Start to send, as soon as the allocation runs. Does nothing while it waits or once it has sent."""
+        if not (self.has_attached or (self._thread and self._thread.is_alive())):
+            self._thread = threading.Thread(target=self._feed, name="stdin", daemon=True)
+            self._thread.start()
 
     def finish(self) -> None:
         """Stop, because the allocation has ended."""
@@ -75,6 +78,7 @@ class Feeder:
         while not self._over.is_set():
             try:
                 path = client.call(EXEC, asked)["Path"]
+                self.has_attached = True
                 asyncio.run(InputCarrier(self._session, has_tty=False).run(path))
                 return
             except Refusal as refusal:

@@ -26,7 +26,9 @@ class Follower:
     With --json, `chunks` collects the text instead. `missing` holds the notices about parts that could not be read.
     """
 
-    def __init__(self, session: Session, allocation: str, stream: str, lock: threading.Lock) -> None:
+    def __init__(
+        self, session: Session, allocation: str, stream: str, lock: threading.Lock, attempt: int = 0
+    ) -> None:
         self.stream = stream
         self.chunks: list[bytes] = []
         self.missing: list[str] = []
@@ -35,11 +37,17 @@ class Follower:
         self._path = f"/allocations/{allocation}/logs/"
         self._client = Client.to(session.home, session.url, session.token)
         self._lock = lock
+        self._attempt = attempt
         self._passed = 0
         self._moved = 0.0
         self._turn = 0
         self._whole = False
         self._thread = threading.Thread(target=self._follow, name=f"log-{stream}", daemon=True)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the site has closed the stream."""
+        return not self._thread.is_alive()
 
     def start(self) -> None:
         """Start to follow the log. If the allocation has not started yet, wait for it."""
@@ -72,6 +80,8 @@ class Follower:
         known = self._passed
         # The output of a command is for who has started it, with every byte.
         params = {"stream": self.stream, "exact": "1"} | ({"follow": "1"} if follow else {})
+        if self._attempt:
+            params["attempt"] = str(self._attempt)
         for kind, chunk in self._client.log(self._path, **params):
             with self._lock:
                 if turn != self._turn:

@@ -54,6 +54,8 @@ class Watch:
         self.limit = None if timeout_s is None else time.monotonic() + timeout_s
         self.timeout_s = timeout_s
         self.followers: list[Follower] = []
+        self.instance = ""  # whose log they follow
+        self.status = ""
         self.interrupts = 0
         self.signal = 0
         self.timed_out = False
@@ -119,6 +121,7 @@ class Watch:
 
     def _look(self) -> answers.DeploymentDetail:
         document = self.session.deployment(self.key)
+        has_changed, self.status = document["status"] != self.status, document["status"]
         if document.get("awaits") and document["status"] == "Preparing" and "awaits" not in self.said:
             self.said.add("awaits")
             self.session.output.log(document["reason"])
@@ -126,20 +129,45 @@ class Watch:
             if document["status"] == "Running" and not self.attached and not self.interrupts:
                 self._say_ports()
                 self._attach()
-        elif not self.followers and not self.attached:
-            found = self.session.pages("/allocations/", deployment=self.key)
-            if found:
-                lock = threading.Lock()
-                self.followers = [
-                    Follower(self.session, found[0]["id"], stream, lock) for stream in ("stdout", "stderr")
-                ]
-                for follower in self.followers:
-                    follower.start()
-                if self.feeder is not None:
-                    self.feeder.start()
-        elif document["status"] == "Running" and "ports" not in self.said:
+        elif not self.attached and (has_changed or not self.followers or self.followers[-1].has_ended):
+            self._follow_current_instance()
+        if document["status"] == "Running" and "ports" not in self.said:
             self._say_ports()
         return document
+
+    def _follow_current_instance(self) -> None:
+        """Print the log of the task's instance. It gets another one if its GPU fails or its machine is taken back."""
+        allocations = self.session.pages("/allocations/", deployment=self.key)
+        if not allocations:
+            return
+        current = allocations[0]
+        instance = current.get("instance", current["id"])  # early releases have only the id
+        if instance == self.instance or (self.instance and current["status"] == "pending"):
+            return
+        attempt = 0
+        if self.instance:
+            self._leave_replaced_instance()
+            attempt = current["attempt"]  # without it, the log may begin with that of the attempt before
+        self.instance, lock = instance, threading.Lock()
+        for stream in ("stdout", "stderr"):
+            self.followers.append(Follower(self.session, instance, stream, lock, attempt))
+            self.followers[-1].start()
+        if self.feeder is not None:
+            self.feeder.start()
+
+    def _leave_replaced_instance(self) -> None:
+        has_run = False
+        with suppress(Refusal):  # one that was never started may be deleted, and its machine may be away
+            has_run = bool(self.session.get(f"/allocations/{self.instance}/")["started_at"])
+            for follower in self.followers:
+                follower.finish()
+        self.followers = []
+        if not has_run:
+            return
+        self.session.output.log(f"the command starts again; {DMS} show {self.key[:8]} says why")
+        if self.feeder is not None and self.feeder.has_attached:
+            self.feeder.problem = Refusal("input_consumed", "an earlier attempt has read it")
+            self._shut_down()
 
     def _attach(self) -> None:
         """Connect this terminal to that of the command until it ends. If it has ended before, its log is printed."""
