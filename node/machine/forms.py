@@ -92,7 +92,7 @@ class OnboardForm(BehaviorForm):
         )
 
     def _format_gpus(self, indexes: list[str]) -> str:
-        """Return the chosen cards as for `--gpus`. One that is offered in part keeps that part."""
+        """Return the chosen cards as `index:size` pairs. One that is offered in part keeps that part."""
         in_part = (gpu for gpu in self.base.gpus or () if not gpu.is_offered_whole)
         sizes = {gpu.identity: f":{gpu.vram_bytes}B" for gpu in in_part}
         chosen = (gpu for gpu in self.facts.gpus if str(gpu.index) in indexes)
