@@ -426,9 +426,10 @@ class OwnMachinesRuleAdmin(ReadOnlyAdmin):
 
 @admin.register(LendingPause)
 class LendingPauseAdmin(ReadOnlyAdmin):
-    """The pause of lending, while there is one; the page "Lending" begins and ends it."""
+    """The pauses of lending; the page "Lending" begins and ends them."""
 
-    list_display = ["by", "created_at"]
+    list_display = ["__str__", "node", "evicts", "until", "created_at"]
+    list_select_related = ["node"]
 
 
 @admin.register(QueueGroup)

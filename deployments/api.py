@@ -197,6 +197,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "metadata",
             "awaits",
             "asleep_at",
+            "waits_for_machine",
             "queued_at",
             "queue_until",
             "queue_place",

@@ -23,6 +23,7 @@ from deployments.engine.wishes import allocation_start_ask, deployment_start, gr
 from deployments.given import read_given
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.allocation.selectors import current, silent_places
+from deployments.lifecycle.nodes.selectors import find_offline_work
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
@@ -345,12 +346,13 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
             status=409,
             hint="nothing is left to stop",
         )
+    offline = sorted({work.instance.node.name for work in find_offline_work(deployment.instances.all())})
     by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():
         grace_give(deployment.instances.all(), request.grace_s)
         for row in (*(successors_of(deployment, call.invoker, call.path) if by_name else ()), deployment):
             stop_ask(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
-    return messages.DeploymentShutdownResponse(ok=True)
+    return messages.DeploymentShutdownResponse(ok=True, offline=offline or None)
 
 
 @behavior(

@@ -351,6 +351,9 @@ class DeploymentShutdownResponse(Message):
 
     ok: bool = Field(alias="OK")
     error: str = Field("", alias="Error")
+    offline: list[str] | None = Field(
+        None, alias="Offline", description="Offline machines, on which it may run until the next contact."
+    )
 
 
 class DeploymentStartRequest(Message):

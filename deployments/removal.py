@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -31,6 +31,7 @@ from deployments.models import (
     Job,
     Part,
 )
+from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
 from deployments.services.series import kept_by_arrays
@@ -40,6 +41,7 @@ from deployments.storage.volume.unnamed import unnamed_drop
 from node.hosts.selectors import leader_node
 from node.machine.services.kept import kept_drop
 from node.wake import node_queue, wake
+from node.workers.downtime import measure_downtime_s
 
 TAKE_AWAY = "workers.tasks.removal.take_away"
 MARK_AT_ONCE = 200
@@ -125,13 +127,7 @@ def take_away(removed: Callable[[str], None]) -> int:
     gone = 0
     unnamed_drop()  # those that something still mounted when their last deployment was deleted
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
-    # Keep the rows while a site has to be told to stop its part; after some hours it stops on its own.
-    since = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s)
-    unsettled = Part.objects.filter(stop_asked_at__gt=since).exclude(SETTLED)
-    marked = marked.exclude(pk__in=unsettled.values("deployment"))
-    # Keep a job until its orchestrator knows that it has ended, or that site would start it again on another node.
-    unheard = Job.objects.filter(over=False, confirmed_at__gt=since)
-    marked = marked.exclude(pk__in=unheard.values("pk"))
+    marked = marked.exclude(pk__in=list(_find_unsettled(marked, timezone.now())))
     # Keep one until the work that waits for it has seen its end, and has its results.
     marked = marked.exclude(pk__in=open_waits().filter(met=False).values("after"))
     for key in list(marked.values_list("pk", flat=True)):
@@ -143,6 +139,22 @@ def take_away(removed: Callable[[str], None]) -> int:
         removed(key)
         gone += 1
     return gone
+
+
+def _find_unsettled(deployments: QuerySet[Deployment], now: datetime) -> Iterator[str]:
+    """Yield the deployments of whose end another site has yet to hear, until the limit of their job is over."""
+    # A provider has to be told to stop its part. At the limit it does so by itself.
+    parts = Part.objects.filter(deployment__in=deployments).exclude(SETTLED)
+    # An orchestrator that missed the end of a job would start it again on another node.
+    jobs = Job.objects.filter(deployment__in=deployments, over=False)
+    for key, since, limit_s in (
+        *parts.values_list("deployment", "stop_asked_at", "offline_limit_s"),
+        *jobs.values_list("deployment", "confirmed_at", "offline_limit_s"),
+    ):
+        if since is not None:
+            silent_s = (now - since).total_seconds() - measure_downtime_s(since, now)
+            if silent_s < resolve_offline_limit_s(limit_s):
+                yield key
 
 
 def _below(key: str) -> list[QuerySet[Any]]:

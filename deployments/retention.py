@@ -232,7 +232,7 @@ RULES: list[Rule] = [
     ),
     Stays(model="deployments.AcceptedSite", why="one for each person and each site that they accept"),
     Stays(model="deployments.OwnMachinesRule", why="one for each person and team that has chosen it"),
-    Stays(model="deployments.LendingPause", why="one while lending is paused"),
+    Stays(model="deployments.LendingPause", why="at most one for the site, each machine and each GPU"),
     Stays(model="deployments.Quota", why="one for each person with their own limit"),
     Stays(model="deployments.VmImage", why="at most `vm_images_max_count`"),
     Stays(model="deployments.Secret", why="at most `secrets_max_count` for each person and team"),

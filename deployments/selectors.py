@@ -234,7 +234,7 @@ def _not_found(identity: Identity, key: str) -> Refusal:
     return refusal
 
 
-def allocation_get(identity: Identity, key: str, name: str, to: str) -> Allocation:
+def allocation_get(identity: Identity, key: str, name: str, to: str, *, replaced: bool = False) -> Allocation:
     """Return an allocation of the deployment `key`. Without a `name`, the key may end with `/ALLOCATION`.
 
     So `a/b` has two readings. It is the allocation b if a is an id or the caller's own deployment with such an
@@ -242,11 +242,11 @@ def allocation_get(identity: Identity, key: str, name: str, to: str) -> Allocati
     """
     head, _, tail = key.rpartition("/")
     if head and not name:
-        mine = Q(allocations__name=tail.rpartition(".")[2]) | Q(allocations=None)
+        mine = Q(allocations__name=tail.partition("~")[0].rpartition(".")[2]) | Q(allocations=None)
         certain = visible_to(identity).filter(_id_begins(head) | (Q(owner=identity, name=head) & mine))
         if certain.exists() or (owner_called(head) is None and _find(identity, key) is None):
             key, name = head, tail
-    return allocation_of(deployment_get(identity, key, to), name)
+    return allocation_of(deployment_get(identity, key, to), name, replaced=replaced)
 
 
 def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:

@@ -200,7 +200,11 @@ class Numbers(BidNumbers):
     replace_pause_s: float = 10.0  # between two bidding rounds for lost ensemble nodes
     job_report_s: float = 5.0  # a provider reports a running job at least this often
     job_backoff_max_s: float = 3_600.0
-    job_orphaned_s: float = 3 * 3_600.0  # a job ends after so long without its orchestrator
+    job_away_s: float = 120.0  # a shorter silence of an orchestrator may be a restart
+    job_orphaned_s: float = 7 * 86_400.0  # a job is paused after so long without its orchestrator
+    job_orphaned_earlier_s: float = (
+        3 * 3_600.0
+    )  # it ends after so long if either site runs a release before 0.5
     # The same for a job that the orchestrator would redeploy. A restart of a site (7 s) must not end its jobs: with the
     # age of the last report and the pauses between tries, a restart takes at most 16 s.
     job_lease_s: float = 20.0
@@ -349,7 +353,7 @@ class Numbers(BidNumbers):
     docker_connections_max: int = 64
     docker_restart_s: float = 60.0  # a starting engine ends the containers of a crashed one
     docker_stop_s: float = 30.0  # from the end of a container until the next engine starts
-    docker_reboot_s: float = 600.0  # the same after a reboot, or for a container ended by a signal
+    docker_reboot_s: float = 600.0  # the same for a container ended by a signal
     docker_reconnect_max_s: float = 10.0
     container_pids_max: int = 4096
     sandbox_pids_max: int = 256
@@ -419,6 +423,7 @@ class Numbers(BidNumbers):
     takeover_s: float = 20.0  # another host leads when the lease stood still for so long; longer than lead_s
     stall_s: float = 15.0  # a worker without a report for so long was stalled, and heard nobody
     late_shown_s: float = 30.0  # periodic work that is so late makes the site count as busy
+    node_suspended_s: float = 30.0  # a running worker that sends no heartbeat for so long was suspended
     node_look_s: float = 3.0  # between two checks for lost nodes
     worker_invitation_lifetime_s: float = 86_400.0
     elsewhere_answer_s: float = 10.0  # for the first answer of another node about a log or a terminal there
@@ -426,6 +431,11 @@ class Numbers(BidNumbers):
     commit_sweep_s: float = 60.0
     # The state of a card. A video keeps a card at its lowest clocks half busy.
     gpu_owner_percent: float = 70.0
+    gpu_reclaim_percent: float = (
+        25.0  # lower than that, as a game beside a training gets only a part of the card
+    )
+    gpu_reclaim_after_s: float = 30.0  # guests leave a card that its owner has used for so long
+    gpu_reclaim_quiet_s: float = 900.0  # and may return after so long without such use
     gpu_desktop_bytes: int = 3 << 30
     gpu_recheck_s: float = 60.0
     gpu_unoffered_sample_s: float = 600.0
@@ -661,6 +671,8 @@ class Numbers(BidNumbers):
                 values[field.name] = int(text) if field.type == "int" else float(text)
             except ValueError:
                 raise ValueError(f"{name}={text!r} is not a number; unset it or give a number") from None
+        if "job_orphaned_s" in values:
+            values.setdefault("job_orphaned_earlier_s", values["job_orphaned_s"])
         # One of the two without the other could let work run twice.
         if environ.get("DMS_FAILOVER") == "1" and not values.keys() & FAILOVER.keys():
             values |= FAILOVER

@@ -28,6 +28,7 @@ from deployments.placement.quota.services import demand_in, enforce
 from deployments.placement.services.choice import priced_of
 from deployments.placement.services.commit import commit_placement
 from deployments.remote.messages import INSTANCES_MAX, PartOf, WantedInstance
+from deployments.remote.rules.offline import merge_offline_limits
 from deployments.remote.services import bids, jobs
 from deployments.rules.demand import LASTS, Demand
 from deployments.rules.events import EventKind
@@ -109,7 +110,12 @@ def admit(
         terms=terms,
     )
     until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
-    Job.objects.filter(pk=deployment.pk).update(committed_until=until)
+    job = Job.objects.filter(pk=deployment.pk)
+    limits_s = [
+        *job.values_list("offline_limit_s", flat=True),
+        *(bid.offline_limit_s for bid in terms.values()),
+    ]
+    job.update(committed_until=until, offline_limit_s=merge_offline_limits(limits_s))
     record(deployment, EventKind.COMMIT, f"committed for {invoker}", actor=invoker.did)
     return deployment
 

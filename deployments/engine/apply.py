@@ -10,15 +10,18 @@ from typing import TypeGuard
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.access.open.publishing import publications_pass_on
+from deployments.billing.cost.services.mirror import suspend_spans
 from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.effects import after as facts_after
 from deployments.engine.effects import wish_of
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
+from deployments.engine.rules.pausing import choose_news
 from deployments.engine.rules.retiring import displacement
 from deployments.engine.rules.wording import describe_eviction, describe_lost_files
 from deployments.engine.update import course
+from deployments.lifecycle.allocation.services.checkpoints import mark_interrupted
 from deployments.lifecycle.allocation.services.lifecycle import (
     allocations_stop,
     allocations_write_off,
@@ -27,6 +30,7 @@ from deployments.lifecycle.allocation.services.lifecycle import (
 from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import LOCK_ORDER, Allocation, Deployment, Job, Part
+from deployments.models.allocation import PAUSED_INSTANCE
 from deployments.placement.queue.services import queue
 from deployments.remote.services.parts import part_release, parts_tell
 from deployments.rules import states
@@ -99,6 +103,8 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             _on_instances(deployment, facts, action, now)
         case actions.MarkLost():
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
+            if (part := facts.parts[action.site]).offline_limit_s:
+                suspend_spans(deployment.pk, part.site, part.heard_at)
             record(deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site)
         case actions.Release():
             part_release(deployment, action.site, now)
@@ -118,12 +124,26 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             course.widen(deployment, action.reason, now)
         case actions.StopPredecessors():
             _stop_predecessors(deployment, facts, action.reason, now)
+        case actions.AllowQueueing():
+            after = facts_after(facts, action, now)
+            _store(
+                deployment, queue_wanted=True, queue_until=after.queue_until, deadline_at=after.deadline_at
+            )
+        case actions.Suspend():
+            _suspend(deployment, action.reason, now)
         case actions.Fail():
             _store(deployment, desired=Desired.STOP, failure=action.reason)
             if action.given_back:
                 Job.objects.filter(pk=deployment.pk).update(lapsed=True)
             if action.sleeps_on:
                 sleep_begin(deployment, now)
+
+
+def _suspend(deployment: Deployment, reason: str, now: datetime) -> None:
+    _store(deployment, desired=Desired.STOP)
+    if deployment.site and deployment.instances.filter(PAUSED_INSTANCE).exists():
+        _store(deployment, asleep_at=now)  # so that no pruning takes the job
+    record(deployment, EventKind.SHUTDOWN, reason)
 
 
 def _on_recovery(deployment: Deployment, facts: Facts, action: actions.OnRecovery, now: datetime) -> None:
@@ -144,6 +164,8 @@ def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstan
         one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
     ]:
         record(deployment, EventKind.COMMIT, f"committed {count(len(held), 'allocation')}")
+    if isinstance(action, actions.End) and action.interruption:
+        mark_interrupted(deployment, rows, action.interruption)
     match action:
         case actions.Start():
             return  # see `_launch`
@@ -172,7 +194,7 @@ def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstan
         case actions.Evict():
             allocations_stop(rows, Desired.STOP, action.reason)
             rows.update(evicted=True)
-            news = News.GPU_FAILED if action.instances[0].cause == Cause.GPU_FAILED else News.EVICTED
+            news = choose_news(action.instances[0])
             record(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=news)
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
@@ -235,6 +257,8 @@ def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str
         "reasons": list(after.reasons),
         "running_at": after.running_at,
     }
+    if after.waits_for_machine != before.waits_for_machine:
+        values["waits_for_machine"] = after.waits_for_machine or None
     if after.status is not before.status:
         values |= {"status": after.status.value, "updated_at": now}
         data = {"from": before.status.value, "to": after.status.value} | (
@@ -249,7 +273,7 @@ def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str
         happened("status", status=after.status.value)
     if after.ended:
         unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in after.instances)
-        stopped, ran = after.desired is Desired.STOP, after.running_at is not None
+        stopped, ran = after.desired is Desired.STOP, after.running_at is not None or after.asleep
         values["outcome"] = outcome_of(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
         values["completed_at"] = now
     return values

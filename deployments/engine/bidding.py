@@ -23,15 +23,17 @@ from deployments.engine.update import moves
 from deployments.lifecycle.allocation.services.kept import TOO_LARGE
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import OutdatedThere, Requested, needed
+from deployments.placement.bids.rules.request import CHECKPOINT, OutdatedThere, Requested, needed
 from deployments.placement.bids.services import bidding, rounds
 from deployments.placement.bids.services.predecessors import Change, beside_own, replaced_by
 from deployments.placement.queue.services import queue
 from deployments.placement.services.choice import offer_of, priced_of, round_decide
 from deployments.placement.services.commit import commit_placement
+from deployments.remote.lending.own_work import GuestGpus, find_guest_gpus_in_way
+from deployments.remote.lending.services import reclaim_gpus
 from deployments.remote.services.parts import parts_open
 from deployments.rules.events import EventKind
-from deployments.rules.failures import Cause
+from deployments.rules.failures import PLACE_LOST
 from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import Wanted, narrowed
@@ -92,7 +94,7 @@ def only_goes_on(facts: Facts) -> bool:
 
 
 def _has_lost_machine(instance: Instance) -> bool:
-    lost = instance.cause in (Cause.NODE_LOST, Cause.LEASE_OVER, Cause.STOPPED_THERE, Cause.GPU_FAILED)
+    lost = instance.cause in PLACE_LOST or instance.interruption is not None
     return instance.retired and (lost or instance.machine.reclaimed)
 
 
@@ -113,6 +115,11 @@ def begins_at(facts: Facts, sites: Set[str]) -> bool:
 def request_in(facts: Facts, deployment: Deployment, ensemble: Ensemble, nodes: Sequence[str]) -> Requested:
     """Return the bid request for these ensemble nodes, in which what gives way counts as free."""
     requested = request_of(deployment, ensemble, nodes)
+    if any(
+        instance.node in nodes and _may_leave_checkpoint(facts, instance)
+        for instance in facts.current.values()
+    ):
+        requested = requested.require_feature(CHECKPOINT)
     if not facts.live:
         return requested
     change, there = change_in(facts), dict[str, OutdatedThere]()
@@ -124,6 +131,17 @@ def request_in(facts: Facts, deployment: Deployment, ensemble: Ensemble, nodes: 
     return replace(here, outdated=there)
 
 
+def _may_leave_checkpoint(facts: Facts, instance: Instance) -> bool:
+    if instance.has_checkpoint or instance.checkpoint_due:
+        return True
+    # A move finds its target before the eviction. A provider before 0.5 reports none.
+    wanted = facts.version.get(instance.name)
+    reports_eviction = not instance.site or facts.parts[instance.site].offline_limit_s is not None
+    return bool(
+        instance.notice and instance.live and reports_eviction and wanted and wanted.resumes_from_results
+    )
+
+
 class Bidder:
     """Asks for the bids of one deployment and commits them, within one transaction."""
 
@@ -132,11 +150,16 @@ class Bidder:
     ) -> None:
         self._deployment, self._usage, self._has_room = deployment, usage, has_room
         self._winners: Mapping[str, Bid] = {}
+        self._reclaim: GuestGpus | None = None  # a preview finds these, too, but must not act on them
 
     def carry_out(self, plan: Plan, now: datetime) -> Bidding:
         """Return what comes of a plan's bids, if it has any. The rest is applied: deadline and volumes depend on it."""
         if isinstance(plan.placing, AskForBids):
-            return self._ask(plan.expected, plan.placing, now)
+            outcome = self._ask(plan.expected, plan.placing, now)
+            if self._reclaim is not None:
+                reclaim_gpus(self._reclaim.node, self._reclaim.gpu_keys, now)
+                self._reclaim = None
+            return outcome
         return self._commit(plan.expected, plan.placing, now) if isinstance(plan.placing, Commit) else None
 
     def _ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
@@ -259,8 +282,8 @@ class Bidder:
         self, facts: Facts, action: AskForBids, ensemble: Ensemble, ahead: Ahead, now: datetime
     ) -> tuple[BidRequest, list[Bid]]:
         deployment, nodes = self._deployment, list(facts.nodes_of(action.names))
-        if facts.queued:
-            # Keep only the newest round of a queued deployment: there may be hundreds.
+        if facts.queued or facts.waits_for_machine:
+            # Keep only the newest round of a waiting deployment: there may be hundreds.
             self._forget(deployment.bid_requests.all())
         if action.standby:
             return self._open_for_standby(facts, action.standby, ensemble, now)
@@ -304,15 +327,18 @@ class Bidder:
     ) -> Unplaced:
         """Return how it stands when these ensemble nodes have no bid, for the reasons `lines`."""
         deployment = self._deployment
+        self._reclaim = find_guest_gpus_in_way(deployment, ensemble, nodes)
+        eviction_s = self._reclaim.eviction_s if self._reclaim else 0.0
         if not facts.launching:
             stranded_tell(deployment, ensemble, nodes, now)
-            return Unplaced(nodes, tuple(lines))
+            return Unplaced(nodes, tuple(lines), eviction_s=eviction_s)
         outage = queue.executors_awaited(ensemble, nodes, lines, now)
-        would_wait = facts.queue_wanted or earlier_releases.lends_no_room(facts)
+        would_wait = facts.queue_wanted or facts.queued or earlier_releases.lends_no_room(facts)
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
-        if time_is_up(facts, now) or not (outage or may_wait):
+        if time_is_up(facts, now) or not (outage or may_wait or eviction_s):
             lines = concluded(ensemble, nodes, lines)
-        return Unplaced(nodes, tuple(lines), may_wait, outage, elsewhere=self._elsewhere(facts, nodes))
+        elsewhere = self._elsewhere(facts, nodes)
+        return Unplaced(nodes, tuple(lines), may_wait, outage, elsewhere=elsewhere, eviction_s=eviction_s)
 
     def _elsewhere(self, facts: Facts, nodes: tuple[str, ...]) -> tuple[str, ...]:
         """Return those of these ensemble nodes that wake, may leave, and would get a bid from another node here."""

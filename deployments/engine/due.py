@@ -10,6 +10,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.rules.leases import SILENT
+from deployments.remote.rules.offline import find_pause_reason
 from deployments.remote.services.jobs import leased_in
 from deployments.rules import states
 from deployments.rules.states import Desired, PartState
@@ -24,7 +25,11 @@ def under_way(node: Node, now: datetime) -> list[str]:
     own = Allocation.objects.filter(deployment=OuterRef("pk"))
     alive = own.exclude(status__in=states.ALLOCATION_TERMINAL)
     unfinished = Deployment.objects.filter(orchestrator=node, status__in=states.UNFINISHED)
-    calm = Q(desired=Desired.RUN, unreconciled=False) & Exists(alive) & ~Exists(alive.filter(spare=True))
+    calm = (
+        Q(desired=Desired.RUN, unreconciled=False, waits_for_machine=None)
+        & Exists(alive)
+        & ~Exists(alive.filter(spare=True))
+    )
     waiting = unfinished.exclude(calm & Q(status=states.RUNNING))
     if not NUMBERS.restore_provisioning_s:
         # While all instances only have to start, there is no other step before the deadline.
@@ -52,24 +57,23 @@ def on_lost_nodes(now: datetime) -> list[str]:
 
 
 def jobs_left_alone(now: datetime) -> list[str]:
-    """Return the jobs whose lease or commit is over, or whose orchestrator is gone for good."""
+    """Return the jobs whose lease or commit is over, or whose orchestrator may have been silent for too long."""
     held = Allocation.objects.filter(deployment=OuterRef("pk"), desired=Desired.HOLD, status=Status.PENDING)
     expired = Case(When(Exists(held), committed_until__lt=now, then=True), default=False)
     rows = Job.objects.filter(deployment__status__in=states.UNFINISHED, deployment__desired=Desired.RUN)
-    jobs = list(
-        rows.values_list("pk", "site", "confirmed_at", "lease_s", Exists(leased_in(OuterRef("pk"))), expired)
-    )
+    annotated = rows.annotate(leased=Exists(leased_in(OuterRef("pk"))), commit_over=expired)
+    jobs = list(annotated.only("site", "confirmed_at", "lease_s", "offline_limit_s", "budget_s"))
     ended = site_context().ended if jobs else ()
     due = []
-    for key, site, confirmed_at, lease_s, leased, commit_over in jobs:
-        silent_s = (now - confirmed_at).total_seconds()
+    for job in jobs:
+        silent_s = (now - job.confirmed_at).total_seconds()
         if (
-            commit_over
-            or site in ended
-            or silent_s > NUMBERS.job_orphaned_s
-            or (leased and 0 < lease_s < silent_s)
+            job.commit_over
+            or job.site in ended
+            or find_pause_reason(silent_s, job.offline_limit_s, job.budget_s)
+            or (job.leased and 0 < job.lease_s < silent_s)
         ):
-            due.append(key)
+            due.append(job.pk)
     return due
 
 

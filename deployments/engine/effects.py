@@ -12,7 +12,14 @@ from deployments.engine.facts import Facts, Unplaced, Waiting
 from deployments.engine.subjects import Instance, Move, Part, Update
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired, PartState, TransferState, written_off
+from deployments.rules.states import (
+    AllocationStatus,
+    Desired,
+    Interruption,
+    PartState,
+    TransferState,
+    written_off,
+)
 from deployments.storage.recovery.rules import Stage
 
 
@@ -34,6 +41,13 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
         case plan.Fail():
             failure, facts = action.reason, replace(facts, asleep=facts.asleep or action.sleeps_on)
             return replace(facts, desired=Desired.STOP, failure=failure, reason=failure, reasons=action.lines)
+        case plan.Suspend():
+            return replace(facts, desired=Desired.STOP, reason="", reasons=())
+        case plan.AllowQueueing():
+            until = now + timedelta(seconds=NUMBERS.queue_wait_s)
+            return replace(
+                facts, queue_wanted=True, queue_until=until, deadline_at=_renew_deadline(facts, now)
+            )
         case plan.Explain():
             return replace(facts, reason=action.reason, reasons=action.lines, bidding=Waiting())
         case plan.Enqueue():
@@ -64,18 +78,21 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
     return facts
 
 
+def _renew_deadline(facts: Facts, now: datetime) -> datetime:
+    return max(facts.deadline_at, now + timedelta(seconds=NUMBERS.deployment_deadline_s))
+
+
 def _on_recovery(facts: Facts, action: plan.OnRecovery, now: datetime) -> Facts:
     others = {node: recovery for node, recovery in facts.recoveries.items() if node != action.recovery.node}
     if isinstance(action, plan.RestoreVolumes):
         begun = {action.recovery.node: replace(action.recovery, stage=Stage.RESTORING)}
         return replace(facts, recoveries=others | begun, reason=action.reason, reasons=())
     # A restore may take hours, so a launch or an update gets its time again.
-    again = max(facts.deadline_at, now + timedelta(seconds=NUMBERS.deployment_deadline_s))
     return replace(
         facts,
         recoveries=others,
         reason="",
-        deadline_at=again if facts.launching else facts.deadline_at,
+        deadline_at=_renew_deadline(facts, now) if facts.launching else facts.deadline_at,
         update=facts.update and replace(facts.update, changed_at=now),
     )
 
@@ -130,7 +147,9 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():
-            again = replace(one, status=AllocationStatus.PENDING, health="", early_ends=0, up_at=None)
+            again = replace(
+                one, status=AllocationStatus.PENDING, health="", early_ends=0, up_at=None, interruption=None
+            )
             if one.site:
                 leased = facts.version[one.name].leased_on_resume
                 return replace(again, begun=False, leased=leased, cause="", detail="")
@@ -139,6 +158,8 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
             one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)
             one = replace(one, evicted=isinstance(action, plan.Evict))
             one = replace(one, current=one.current and not isinstance(action, plan.Drop))
+            if action.interruption:
+                one = _interrupt(facts, one, action.interruption)
             nothing_runs = one.live and not one.site and not one.begun
             return (
                 replace(one, status=AllocationStatus.TERMINATED, cause=Cause.STOPPED) if nothing_runs else one
@@ -147,6 +168,12 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
             status = written_off(one.desired)
             return replace(one, status=status, cause=action.cause, detail=action.reason, desired_attempt=0)
     return replace(one, leased=False)
+
+
+def _interrupt(facts: Facts, instance: Instance, interruption: Interruption) -> Instance:
+    wanted = facts.version.get(instance.name)
+    resumes = facts.job is None and wanted is not None and wanted.resumes_from_results
+    return replace(instance, interruption=interruption, checkpoint_due=resumes and instance.begun)
 
 
 def _replaced(one: Instance) -> Instance:
@@ -162,7 +189,7 @@ def _wished(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
 def with_wish(part: Part, desired: Desired, now: datetime) -> Part:
     """Return a part once the wish for some of its instances has become `desired`."""
     if begins(part.state, desired):
-        part = replace(part, heard_at=now, lost_at=None, stop_asked_at=None, tries=0)
+        part = replace(part, heard_at=now, lost_at=None, left_at=None, stop_asked_at=None, tries=0)
         part = replace(part, refusal="", refusal_lines=(), abandoned="")
     part = replace(part, generation=part.generation + 1, state=state_after_wish(part.state, desired))
     let_go = part.whole and part.state is PartState.ENDED

@@ -49,7 +49,7 @@ class Unplaced:
     """The bids do not suffice. `may_wait`: they may later. `outage`: only an executor is missing, for a moment.
 
     `late` names the sites that were asked and have not answered in time. `elsewhere` names the waking ensemble nodes
-    for which another machine of this site would bid.
+    for which another machine of this site would bid. `eviction_s`: guests make way for it within this time.
     """
 
     nodes: tuple[str, ...]
@@ -58,6 +58,7 @@ class Unplaced:
     outage: bool = False
     late: tuple[str, ...] = ()
     elsewhere: tuple[str, ...] = ()
+    eviction_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +108,7 @@ class Facts:
     begun_at: datetime  # it was submitted, or started again
     deadline_at: datetime
     running_at: datetime | None = None
+    waits_for_machine: bool = False
     ended: bool = False
 
     round: int = 0
@@ -116,6 +118,7 @@ class Facts:
     awaits: bool = False  # for the end of other work
     may_sleep: bool = False
     asleep: bool = False  # it has slept, and has not got its room back yet
+    offline_reason: str = ""  # why its machine cannot wake it; only read while it wakes
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None
@@ -314,6 +317,18 @@ class Facts:
         """Say whether the node or the site of an instance does not answer."""
         machine = instance.machine
         return bool(self.parts[machine.site].lost_at if machine.site else machine.lost_at or machine.offline)
+
+    def find_offline_time(self, instance: Instance) -> datetime | None:
+        """Return since when the node or the site of an instance is offline; None if neither is."""
+        part = self.parts.get(instance.site)
+        if part is not None and (part.left_at or part.lost_at):
+            return part.left_at or part.heard_at
+        return instance.machine.offline_since
+
+    @cached_property
+    def due_checkpoints(self) -> Mapping[str, Instance]:
+        """The evicted tasks whose successors wait for their results, by name."""
+        return {name: instance for name, instance in self.current.items() if instance.checkpoint_due}
 
     def whole(self, instance: Instance) -> bool:
         """Say whether an instance is on a site that cannot change a part."""

@@ -12,6 +12,7 @@ from django.db.models import QuerySet
 
 from capabilities.rules.snapshot import read_once
 from deployments.lifecycle.allocation.rules.recovery import sharers
+from deployments.lifecycle.allocation.services.checkpoints import clear_interruption, inherit_checkpoint
 from deployments.lifecycle.allocation.services.kept import require_kept_files_fit
 from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
 from deployments.lifecycle.allocation.services.names import arrange_soon
@@ -63,11 +64,12 @@ def _succeed(deployment: Deployment, rows: QuerySet[Allocation]) -> list[str]:
     """Note which instances these replace, and continue their count of attempts; return their keys."""
     keys = []
     for row in rows.filter(current=False).select_related("node").defer("spec"):
-        if before := deployment.allocations.filter(name=row.name).only("attempt").first():
+        if before := deployment.allocations.filter(name=row.name).defer("spec").first():
             keys.append(before.pk)
             # Another site counts by itself, and its report of an end with a lower number would be ignored.
             attempt = row.attempt if row.node.site or row.execution_id else max(row.attempt, before.attempt)
             Allocation.objects.filter(pk=row.pk).update(replaces=before, attempt=attempt)
+            inherit_checkpoint(deployment, row, before)
     return keys
 
 
@@ -138,6 +140,8 @@ def stop(
 def again(deployment: Deployment, row: Allocation, why: str, now: datetime) -> None:
     """Ask for the next attempt of an instance. The engine gives room to one that has ended."""
     rows = Allocation.objects.filter(pk=row.pk)
+    if row.interruption or row.checkpoint:
+        clear_interruption(rows)
     if row.status in ALLOCATION_TERMINAL or row.node.site:
         rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=why[:120])
         if row.status not in ALLOCATION_TERMINAL:

@@ -14,6 +14,7 @@ from uuid import UUID
 from django.db.models import Exists, Min, OuterRef, Q
 from django.db.models.functions import Coalesce
 
+from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments import models
@@ -24,16 +25,21 @@ from deployments.engine.update.course import moved_at, update_of
 from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
 from deployments.lifecycle.allocation.services.health import unwaited
 from deployments.lifecycle.allocation.services.uptime import trouble_of
+from deployments.lifecycle.nodes.selectors import find_offline_sleeper
 from deployments.lifecycle.version.selectors import sleep_after_s, wanted_in, wanted_now
 from deployments.models import EXPECTED_TO_RUN, Deployment
 from deployments.placement.queue.services.queue import right_lost
+from deployments.remote.lending.pauses import find_evicting_pauses
+from deployments.remote.rules.offline import find_pause_reason
 from deployments.remote.rules.parts import refusal_lines
 from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
+    EVICTIONS,
     AllocationStatus,
     Desired,
     HealthState,
+    Interruption,
     PartState,
     Status,
 )
@@ -46,6 +52,7 @@ from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
 from node.hosts.selectors import leader_node
 from node.models import Node
 from node.peers.selectors.names import SiteNames
+from node.workers.downtime import measure_downtime_s
 from node.workers.selectors import awake_at
 
 MACHINE: Final = (
@@ -63,6 +70,7 @@ COLUMNS: Final = (
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
     "in_way", "gap", "must_leave", "evicted", "contract__ends_at", "contract__leave_at", "deployment_id",
+    "interruption", "checkpoint", "checkpoint_due", "owner__kind",
 )  # fmt: skip
 
 
@@ -99,10 +107,10 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         version=version,
         instances=instances,
         parts=parts,
-        job=_job(deployment) if deployment.site else None,
+        job=_job(deployment, now) if deployment.site else None,
         predecessors=predecessors_of(deployment),
         update=update_of(deployment),
-        moved_at=moved_at(deployment) if any(one.notice for one in instances) else None,
+        moved_at=moved_at(deployment) if any(one.notice or one.interruption for one in instances) else None,
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -110,6 +118,7 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         begun_at=deployment.created_at,
         deadline_at=deployment.deadline_at,
         running_at=deployment.running_at,
+        waits_for_machine=bool(deployment.waits_for_machine),
         ended=deployment.completed_at is not None,
         round=deployment.attempt,
         bidding=bidding,
@@ -131,6 +140,8 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         begun = begun_at(deployment)
         ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
+    if facts.waking and (sleeper := find_offline_sleeper(deployment)):
+        facts = replace(facts, offline_reason=sleeper.describe())
     if facts.groups and any(one.status is AllocationStatus.FAILED for one in instances):
         facts = replace(facts, group_failures=_group_failures(deployment, facts))
     if targets := recovering.targets(facts):
@@ -147,8 +158,9 @@ def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[dat
         version=deployment.version_id,
         ended_at__gte=begun_at(deployment),
     ).exclude(reason__in={*OF_THE_MACHINE, *ENDED_THERE, Cause.NODE_LOST})
-    # The peers of a copy whose card has failed are not to blame either.
-    failed = failed.exclude(round__in=failed.filter(reason=Cause.GPU_FAILED).values("round"))
+    # The peers of a replica that was evicted, or whose card has failed, are not to blame either.
+    excused = deployment.instances.filter(Q(reason=Cause.GPU_FAILED) | Q(interruption__in=EVICTIONS))
+    failed = failed.exclude(round__in=excused.values("round"))
     runs = failed.order_by().values("round").annotate(at=Min("ended_at")).order_by("at")
     return {
         service: tuple(runs.filter(name__in=names).values_list("at", flat=True))
@@ -175,6 +187,10 @@ def _instances(
     if awaited := {row.node_id for row in rows if row.evicted}:
         for key in Node.objects.filter(pk__in=awaited, onboarding=None).values_list("pk", flat=True):
             machines[key] = replace(machines[key], offboarded=True)
+    if rows and rows[0].owner__kind == Identity.Kind.PEER:
+        for key, pause in find_evicting_pauses(deployment, now).items():
+            reason = pause.describe(machines[key].name, now)
+            machines[key] = replace(machines[key], reclaimed=True, reclaim_reason=reason)
     for row in rows:
         contract_ends = row.contract__leave_at is not None and row.contract__leave_at <= now
         unreadable = row.version_id == deployment.version_id and not version
@@ -199,6 +215,9 @@ def _instances(
             # No instance outlives its contract, so it had better leave in time.
             bound_to_machine=wanted is not None and wanted.bound_to_machine and not contract_ends,
             evicted=bool(row.evicted),
+            interruption=row.interruption and Interruption(row.interruption),
+            has_checkpoint=bool(row.checkpoint),
+            checkpoint_due=bool(row.checkpoint_due),
             desired=Desired(row.desired),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
@@ -221,18 +240,21 @@ def _instances(
 def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
     name, site, lost_at, left_at, vacating, vacate_by, draining_at, hours = columns
     if site:
-        return Machine(id=key, name=name, site=site)
+        return Machine(id=key, name=name, site=site, offline_since=lost_at)
     if lost_at or left_at:
         # The lock keeps the node from coming back, and continuing its instances, while this step writes them off.
         locked = Node.objects.select_for_update(no_key=True).filter(pk=key)
         lost_at, left_at = locked.values_list("lost_at", "left_at").get()
     node = Node.objects.get(pk=key) if left_at else None
+    offline = (
+        left_at is not None and key != leader_node().pk
+    )  # a leader that starts stops its instances itself
     return Machine(
         id=key,
         name=name,
         lost_at=lost_at,
-        offline=left_at is not None
-        and key != leader_node().pk,  # a leader that starts stops its instances itself
+        offline=offline,
+        offline_since=left_at if offline else lost_at,
         given_up=node is not None and is_gone(node, now),
         removed=node is not None and node.removed_at is not None,
         moves_services=vacating and vacate_by is None,
@@ -268,6 +290,11 @@ def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
             heard_at=row.heard_at,
             slack=row.slack,
             lost_at=row.lost_at,
+            left_at=row.left_at,
+            offline_limit_s=row.offline_limit_s,
+            downtime_s=measure_downtime_s(row.lost_at, now)
+            if row.lost_at and not row.offline_limit_s
+            else 0.0,
             stop_asked_at=row.stop_asked_at,
             tries=row.tries,
             trouble=row.trouble,
@@ -289,13 +316,17 @@ def _abandoned(deployment: Deployment, part: models.Part, name: str, now: dateti
     return ""
 
 
-def _job(deployment: Deployment) -> Job:
+def _job(deployment: Deployment, now: datetime) -> Job:
     row = models.Job.objects.get(pk=deployment.pk)
     parted = row.site in site_context().ended
+    overdue = find_pause_reason((now - row.confirmed_at).total_seconds(), row.offline_limit_s, row.budget_s)
     return Job(
         whole=row.whole,
         confirmed_at=row.confirmed_at,
         lease_s=row.lease_s,
+        offline_limit_s=row.offline_limit_s,
+        budget_s=row.budget_s,
+        downtime_s=measure_downtime_s(row.confirmed_at, now) if overdue else 0.0,
         committed_until=row.committed_until,
         parted=f"this site has ended its agreement with {deployment.owner}" if parted else "",
     )
@@ -317,7 +348,7 @@ def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
 
 def _with_round(deployment: Deployment, facts: Facts) -> Facts:
     """Return the facts with the time of the last bid request, and whether its round is open."""
-    requests = deployment.bid_requests.order_by("-created_at")
+    requests = deployment.bid_requests.order_by("-pk")  # not by time: a clock may be set back
     last = requests.values_list("created_at", "round", "decided", "standby").first()
     if last is None:
         return facts

@@ -10,7 +10,7 @@ from deployments.engine.facts import Facts
 from deployments.engine.subjects import Instance, Machine
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
-from deployments.rules.states import UpdateState
+from deployments.rules.states import Interruption, UpdateState
 from deployments.storage.recovery.rules import Recovery
 
 
@@ -83,7 +83,14 @@ class Resume(OnInstances):
     verb = "start again"
 
 
-class Stop(OnInstances):
+@dataclass(frozen=True, slots=True)
+class End(OnInstances):
+    """An action that stops instances. With an `interruption`, their owner still wants them."""
+
+    interruption: Interruption | None = None
+
+
+class Stop(End):
     """Stop them. Somebody may start them again."""
 
     verb = "stop"
@@ -95,7 +102,7 @@ class Evict(Stop):
     verb = "evict"
 
 
-class Retire(OnInstances):
+class Retire(End):
     """Stop them for good. An allocation without another instance is then missing, and is placed."""
 
     verb = "retire"
@@ -193,6 +200,18 @@ class Explain(Action):
 
     verb = "tell the owner"
     lines: tuple[Line, ...] = ()
+
+
+class AllowQueueing(Action):
+    """Let an evicted launch wait in the queue, and give it its time again."""
+
+    verb = "wait for capacity"
+
+
+class Suspend(Action):
+    """Stop the whole deployment without a failure. A use, or its orchestrator, starts it again."""
+
+    verb = "suspend"
 
 
 class StopPredecessors(Action):

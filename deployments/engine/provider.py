@@ -16,6 +16,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.provider import plan_accept
 from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, locked
+from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
 from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.services.commit import lock_for_commits, promise_again
@@ -164,6 +165,8 @@ def _take_wishes(
         wish, had = wishes.get(key), Desired(row.desired)
         if desired := wish_taken(had, row.status, wish.desired if wish else None):
             changes.setdefault(desired, []).append(row.pk)
+            if wish and wish.checkpoint and desired is Desired.RUN:
+                Allocation.objects.filter(pk=row.pk).update(checkpoint=wish.checkpoint)
         elif wish and starts_again(had, row.attempt, wish.desired, wish.desired_attempt):
             again.append(row)
         if wish and wish.leased != row.leased:
@@ -224,6 +227,7 @@ def _again(
     chosen = Allocation.objects.filter(pk__in=[row.pk for row in ended])
     # The wish to run may have been overtaken by the one to stop.
     _take_over(deployment, chosen, asked.environment)
+    clear_interruption(chosen)
     try:
         with transaction.atomic():
             admission.readmit(invoker, deployment, asked, list(chosen.select_related("node")), now)

@@ -16,6 +16,7 @@ from deployments.rules.states import (
     AllocationStatus,
     Desired,
     HealthState,
+    Interruption,
     PartState,
     TransferState,
     UpdateState,
@@ -35,7 +36,9 @@ class Machine:
     lost_at: datetime | None = None
     offline: bool = False  # its worker has stopped on request
     given_up: bool = False  # it is offline, and not expected back
-    reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
+    reclaimed: bool = False  # the notice of its drain is over, or it is closed to this guest
+    reclaim_reason: str = field(default="", compare=False)  # if its owner has taken it back
+    offline_since: datetime | None = field(default=None, compare=False)  # also for a node of another site
     draining: bool = False
     moves_services: bool = False  # an operator has asked for that with `drain --move`, and given no deadline
     offboarded: bool = False  # only read if it has an evicted instance
@@ -64,6 +67,9 @@ class Instance:
     uncovered: bool = False  # the contract under which it was placed has ended
     bound_to_machine: bool = False  # it waits for its machine, which has the files of kept containers
     evicted: bool = False  # its last stop was an eviction
+    interruption: Interruption | None = None
+    has_checkpoint: bool = False
+    checkpoint_due: bool = False  # its successor waits until its results have come
 
     desired: Desired
     desired_attempt: int = 0  # above `attempt`: it is to start again
@@ -164,6 +170,9 @@ class Part:
     heard_at: datetime
     slack: timedelta = timedelta()  # by which its leases are longer than usual
     lost_at: datetime | None = None
+    left_at: datetime | None = None  # the site has said that it shuts down
+    offline_limit_s: float | None = None
+    downtime_s: float = 0.0  # of this site since `lost_at`; only read if it can matter
     stop_asked_at: datetime | None = None
     tries: int = 0
     trouble: str = ""
@@ -179,6 +188,9 @@ class Job:
     whole: bool = False
     confirmed_at: datetime
     lease_s: float = 0.0
+    offline_limit_s: float | None = None
+    budget_s: float | None = None
+    downtime_s: float = 0.0  # of this site since `confirmed_at`; only read if it can matter
     committed_until: datetime | None = None
     parted: str = ""  # why that site may no longer have work here
 

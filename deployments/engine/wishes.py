@@ -21,6 +21,7 @@ from deployments.access.open.publishing import publications_pass_on
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.rules.ending import ASLEEP, SHUT_DOWN
+from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
 from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.lifecycle.chain.restarting import renew_deployment_waits
 from deployments.lifecycle.chain.selectors import waiting_reason
@@ -218,6 +219,7 @@ def deployment_start(
             others = namesakes(owner, deployment.name) if deployment.paused else ()
             waiting = [other.pk for other in others if pk in other.predecessors]
             refuse_second_writer(owner, deployment.name, ensemble, but=[pk, *waiting])
+        clear_interruption(deployment.allocations.exclude(interruption=None, checkpoint=None))
         rows = list(deployment.allocations.select_related("node"))
         if deployment.paused and deployment.stopping and not chosen:
             # Allocations that somebody had stopped before stay stopped.

@@ -6,12 +6,13 @@ from typing import TypeAlias
 
 from django.db import models
 from django.db.models import F, Q
+from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.rules import states
-from deployments.rules.failures import explain
+from deployments.rules.failures import Cause, explain
 from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.model import AllocationSpec
@@ -30,6 +31,8 @@ SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, De
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
 # It was evicted, and waits for its machine; see `Allocation.paused`.
 PAUSED_INSTANCE = Q(evicted=True, desired=Desired.STOP) & ~Q(status=states.AllocationStatus.COMPLETED)
+# A site that was offline hears of an end late, and only then can fetch the log and the results.
+END_KNOWN_AT = Coalesce("end_reported_at", "ended_at")
 
 
 class Allocation(Recorded):
@@ -56,6 +59,9 @@ class Allocation(Recorded):
         "notes",
         "version",
         "generation",
+        "checkpoint",
+        "checkpoint_due",
+        "end_reported_at",
     )
 
     Status: TypeAlias = states.AllocationStatus
@@ -161,12 +167,28 @@ class Allocation(Recorded):
     desired_why = models.CharField(
         max_length=120, blank=True, help_text="Why it is to stop or to start again."
     )
-    # It may be null, so that SQLite adds it without copying the table.
+    # These may be null, so that SQLite adds them without copying the table.
     evicted = models.BooleanField(
         null=True,
         blank=True,
         editable=False,
         help_text="Its last stop gave the machine back to its owners. It continues there afterwards.",
+    )
+    interruption = models.CharField(  # noqa: DJ001
+        max_length=16, null=True, blank=True, editable=False, help_text="Why its attempt was interrupted."
+    )
+    checkpoint = models.CharField(  # noqa: DJ001
+        max_length=64,
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Digest of the results with which it begins; after an eviction, of those for its successor.",
+    )
+    checkpoint_due = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="Its results have yet to become its checkpoint."
+    )
+    end_reported_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="When this site heard that it had ended elsewhere."
     )
     leased = models.BooleanField(
         default=False, help_text="Its site ends it without word of the orchestrator."
@@ -234,6 +256,7 @@ class Allocation(Recorded):
             # Without these two, the end of each task would read all allocations that its node has ever had.
             models.Index(fields=["deployment", "node"], name="allocation_of_part"),
             models.Index(fields=["execution_id"], name="allocation_of_execution"),
+            models.Index(fields=["id"], condition=Q(checkpoint_due=True), name="allocation_checkpoint_due"),
             # These serve the lists of one person, of everybody, and of one status.
             models.Index(
                 fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor", "current"],
@@ -347,6 +370,8 @@ class Allocation(Recorded):
             return self.Status.STANDBY
         if self.paused and self.status in ALLOCATION_TERMINAL:
             return "paused"
+        if self.status == self.Status.FAILED and self.reason == Cause.EVICTED:
+            return "evicted"
         return "node lost" if self.status == self.Status.RUNNING and self.node.lost_at else self.status
 
     @property

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+from uuid import UUID
+
 from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from node.pages.rules.formats import span
+from node.pages.rules.local_time import format_local_time
 
 
 class AcceptedSite(Recorded):
@@ -45,10 +51,36 @@ class OwnMachinesRule(Recorded):
 
 
 class LendingPause(Recorded):
-    """While a row exists, the machines of this site take no new work from other sites."""
+    """A time in which the site, a machine or a card takes no new work from other sites."""
 
-    by = models.CharField(max_length=160, help_text="The name of the person who paused.")
+    by = models.CharField(
+        max_length=160, blank=True, help_text="The name of the person who paused, if any did."
+    )
+    node = models.ForeignKey(
+        "node.Node",
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="Empty: all.",
+    )
+    gpu = models.CharField(max_length=300, blank=True, default="", help_text="The card that its owner uses.")
+    evicts = models.BooleanField(default=False, help_text="Their running work has to leave, too.")
+    until = models.DateTimeField(null=True, blank=True, help_text="Empty: until somebody resumes.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     def __str__(self) -> str:
-        return f"lending paused by {self.by}"
+        return "a GPU in use by its owner" if self.gpu else f"lending paused by {self.by}"
+
+    def covers(self, node_id: UUID) -> bool:
+        """Say whether the pause holds for a machine, or for one of its cards."""
+        return self.node_id in (None, node_id)
+
+    def describe(self, machine: str, now: datetime) -> str:
+        """Return the reason and the end, for guests."""
+        if self.gpu:
+            return f"the owner of {machine} uses its GPU; guests return {span(NUMBERS.gpu_reclaim_quiet_s)} after that"
+        end = f" until {format_local_time(self.until, now)}" if self.until else ""
+        if self.evicts:
+            return f"the owner of {machine} has taken it back{end or ' until further notice'}"
+        return f"the owner of this node has paused lending{end}"

@@ -60,6 +60,7 @@ class Deployment(Recorded):
         "updated_at",
         "unreconciled",
         "has_subnet",
+        "waits_for_machine",
         "on_demand",
         "used_at",
         "off_hours_at",
@@ -180,6 +181,9 @@ class Deployment(Recorded):
     # These may be null, so that SQLite adds them without copying the table.
     awaits = models.BooleanField(
         null=True, blank=True, editable=False, help_text="It waits for other work, and asks for no place yet."
+    )
+    waits_for_machine = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="Its machines are offline, or were taken back."
     )
     on_demand = models.BooleanField(
         null=True, blank=True, editable=False, help_text="It sleeps when idle, or has copies by load."
@@ -308,9 +312,8 @@ class Deployment(Recorded):
     @property
     def shown(self) -> str:
         """The state that people see: the status, or the outcome where Completed would hide it."""
-        return shown_state(
-            self.status, self.outcome, queued=bool(self.awaits), asleep=self.asleep_at is not None
-        )
+        waits = bool(self.awaits or self.waits_for_machine)
+        return shown_state(self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None)
 
     @property
     def source(self) -> str:

@@ -49,6 +49,10 @@ class Part(Leased):
     lost_at = models.DateTimeField(
         null=True, blank=True, help_text="It counts as lost since then; empty while it is heard of."
     )
+    left_at = models.DateTimeField(null=True, blank=True, help_text="The site said then that it shuts down.")
+    offline_limit_s = models.FloatField(
+        null=True, blank=True, help_text="The site runs it for so long without this one; empty before 0.5."
+    )
     slack = models.DurationField(
         default=timedelta,
         help_text="Its leases are so much longer than usual, and so is the patience with it.",
@@ -99,6 +103,12 @@ class Job(models.Model):
     lease_s = models.FloatField(
         default=0.0,
         help_text="So long without its orchestrator its leased instances end; 0: never.",
+    )
+    offline_limit_s = models.FloatField(
+        null=True, blank=True, help_text="It is paused after so long without its site; empty before 0.5."
+    )
+    budget_s = models.FloatField(
+        null=True, blank=True, help_text="Its share of its owner's budget lasts so long without its site."
     )
     lapsed = models.BooleanField(default=False, help_text="It has ended by itself: its lease was over.")
     sequence = models.BigIntegerField(default=0, help_text="The number of the newest report.")

@@ -335,6 +335,10 @@ class DeploymentPage:
         others = len({allocation.node.site for allocation in live} - {""})
         if self.deployment.sleeping:
             return "No use wakes it any more, until somebody starts it. Logs and volumes are kept."
+        if self.deployment.waits_for_machine and live:
+            return "Gives up waiting. It may still run on its offline machine, and is stopped at the next contact."
+        if self.deployment.waits_for_machine:
+            return "Gives up waiting for a machine. Logs, results and volumes are kept."
         if not live:
             return "Nothing of it has started yet."
         more = "at least " if self.allocations_total > len(self.allocations) else ""

@@ -28,7 +28,7 @@ from node.peers.selectors.names import SiteNames
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
-    *("created_at", "queued_at", "awaits", "asleep_at", "off_hours_at", "running_at"),
+    *("created_at", "queued_at", "awaits", "waits_for_machine", "asleep_at", "off_hours_at", "running_at"),
     *("team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
@@ -45,8 +45,11 @@ COLUMNS = (
 )
 SORTS = {"created": "created_at", "name": "name", "status": "status", "owner": "owner__name"}
 DEFAULT_SORT = "-created"
-# People see this state for a deployment that is Preparing and waits for free resources, or for other work.
+# People see this state for a deployment that waits for free resources, for other work, or for its machine.
 QUEUED = "queued"
+WAITS_FOR_MACHINE = Q(
+    status__in=(Deployment.Status.RUNNING, Deployment.Status.UPDATING), waits_for_machine=True
+)
 # The status Completed covers several outcomes. People see these instead of it.
 ENDS = (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
 SHOWN_APART: dict[str, tuple[str, ...]] = {
@@ -236,6 +239,10 @@ def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})
+    if totals[Deployment.Status.RUNNING] or totals[Deployment.Status.UPDATING]:
+        waiting = list(rows.filter(WAITS_FOR_MACHINE).order_by().values_list("status", flat=True))
+        totals.subtract(waiting)
+        totals[QUEUED] += len(waiting)
     if totals[Outcome.STOPPED]:
         totals[SLEEPING] = rows.filter(_sleeping()).count()
         totals[Outcome.STOPPED] -= totals[SLEEPING]
@@ -258,7 +265,7 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
     of_arrays = array_totals(arrays)
     totals = totals_of(rows, of_arrays)
     if status == QUEUED:
-        rows = rows.filter(_waiting())
+        rows = rows.filter(_waiting() | WAITS_FOR_MACHINE)
     elif status == SLEEPING:
         rows = rows.filter(_sleeping())
     elif status in ENDS:
@@ -267,7 +274,7 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
         status = str(FINDING[0])
         rows = rows.filter(status__in=FINDING).exclude(_waiting())
     elif status in SHOWN_STATES:
-        rows = rows.filter(status=status).exclude(_ended())
+        rows = rows.filter(status=status).exclude(_ended() | WAITS_FOR_MACHINE)
     if status in SHOWN_STATES:
         arrays = arrays.alias(shown=SHOWN).filter(shown=status)
     mixed = status in of_arrays if status in SHOWN_STATES else bool(of_arrays)

@@ -16,6 +16,7 @@ from deployments.placement.bids.rules.documents import AnswerDocument
 from deployments.placement.bids.rules.request import PREDECESSORS_MAX
 from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, InstanceReport
 from deployments.rules.states import Desired
+from deployments.spec.formats.entries import DIGEST
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Described, Shaped
 from node.volume.people import KEY_PATTERN
@@ -23,6 +24,9 @@ from node.volume.people import KEY_PATTERN
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
 LEASE_MAX_S = 1e9
 INSTANCES_MAX = 10_000
+BUDGET_SHARE = (
+    "The job's share of its owner's budget lasts so long. It counts only while the orchestrator is silent."
+)
 # PostgreSQL stores no NUL.
 TEXT = r"^[^\x00]*$"
 # The addresses of the other allocations. Any other variable belongs into the ensemble, whose parser checks it.
@@ -166,6 +170,12 @@ class WantedInstance(Message):
     current: bool = Field(
         True, alias="Current", description="False: it runs beside the one that it replaces."
     )
+    checkpoint: str | None = Field(
+        None,
+        alias="Checkpoint",
+        pattern=f"^{DIGEST.pattern}$",
+        description="Digest of the results with which it begins.",
+    )
 
     @property
     def key(self) -> tuple[str, int]:
@@ -294,6 +304,9 @@ class StateRequest(Message):
 
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
     lease_s: float | None = Field(None, alias="LeaseSeconds", ge=0, le=LEASE_MAX_S)
+    budget_s: float | None = Field(
+        None, alias="BudgetSeconds", ge=0, le=LEASE_MAX_S, description=BUDGET_SHARE
+    )
 
 
 class JobState(Message):
@@ -339,3 +352,6 @@ class Wanted(Message):
     wanted: bool = Field(alias="Wanted")
     why: str = Field("", alias="Why")
     lease_s: float | None = Field(None, alias="LeaseSeconds", ge=0, le=LEASE_MAX_S)
+    budget_s: float | None = Field(
+        None, alias="BudgetSeconds", ge=0, le=LEASE_MAX_S, description=BUDGET_SHARE
+    )

@@ -44,7 +44,10 @@ class Cause(StrEnum):
         "stopped_there"  # its provider has ended it, although the orchestrator did not ask for that
     )
     LEASE_OVER = "lease_over"  # its provider has given it back: its lease or the guest hours are over
-    EVICTED = "evicted"  # its provider has taken the machine back, and keeps the container
+    EVICTED = "evicted"  # its provider has taken the machine back, or has paused it
+    SITE_OFFLINE = (
+        "site_offline"  # its provider has stopped it, because its own site was offline for too long
+    )
     UNCONFIRMED = "unconfirmed"  # its site or node was unreachable when it was to stop
 
 
@@ -129,6 +132,10 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "start it again, or let it move by itself (failure_recovery: redeploy)",
     ),
     Cause.EVICTED: ("a machine that takes guests", f"wait for the machine, or {DMS} move {{deployment}}"),
+    Cause.SITE_OFFLINE: (
+        "a site that is back within the provider's limit and the budget",
+        "start it again; with `retry`, a task does that by itself",
+    ),
     Cause.UNCONFIRMED: (
         "a site or node that confirms its end",
         "wait: it is stopped as soon as that answers",
@@ -142,6 +149,8 @@ MORE = ("an allocation that runs without failure", LOG)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
 OF_THE_MACHINE: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
 ENDED_THERE: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
+# After these ends, an instance needs another place.
+PLACE_LOST: Final = frozenset({*ENDED_THERE, Cause.EVICTED, Cause.NODE_LOST, Cause.GPU_FAILED})
 WORDS: Mapping[str, str] = {
     Cause.OOM_KILLED: "killed for memory",
     Cause.IDLE_GPUS: "idle GPUs",
@@ -162,6 +171,8 @@ def explain(cause: str, detail: str = "") -> str:
 
 def failed(allocation: object, cause: str, detail: str = "") -> str:
     """Return the sentence that an allocation has failed, or that its machine has ended it."""
+    if cause == Cause.EVICTED:
+        return f"{allocation} was {explain(cause, detail)}"
     if cause in OF_THE_MACHINE:
         return f"{allocation} ended: {explain(cause, detail)}"
     why = explain(cause, detail)

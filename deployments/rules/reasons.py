@@ -11,6 +11,8 @@ from capabilities.rules.refusal import Reason
 PASSING = "yes"
 # The check of a line that is no obstacle on its node: it says why no other node takes over.
 VOLUME_HERE = "volume.here"
+# The check of a machine whose owner has paused lending.
+LENDING = "lending"
 # So begins the reason of a deployment in the queue.
 QUEUED = "queued: "
 # So begins the hint for a demand that no machine could meet, even if it were empty.

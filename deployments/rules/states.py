@@ -51,6 +51,17 @@ class Desired(StrEnum):
     RETIRE = "retire"  # it never runs again
 
 
+class Interruption(StrEnum):
+    """Why an instance was stopped, although it worked and its owner still wants it."""
+
+    EVICTED = "evicted"  # the machine's owner has taken it back
+    GROUP_EVICTED = "group_evicted"  # that has happened to another replica of its group
+    SITE_OFFLINE = "site_offline"  # its own site was offline for too long
+
+
+EVICTIONS = frozenset({Interruption.EVICTED, Interruption.GROUP_EVICTED})
+
+
 class RunState(StrEnum):
     """The result of a due time of a schedule. Once it has started, its deployment tells more."""
 

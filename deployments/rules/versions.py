@@ -83,6 +83,14 @@ class Wanted:
         return self.redeploy and not self.pinned
 
     @property
+    def resumes_from_results(self) -> bool:
+        """Whether its results follow it after an eviction. Only a container can be given files."""
+        spec = self.spec
+        if spec.fresh_results or self.bound_to_machine or spec.workload.read_only:
+            return False
+        return spec.type == AllocationType.TASK and spec.executor == "docker" and bool(spec.results)
+
+    @property
     def leased_on_resume(self) -> bool:
         """Whether it may go elsewhere if its site cannot start it again. It would lose the files of its container."""
         return self.redeploy or not (self.bound_to_machine or self.spec.workload.keep_container)

@@ -203,6 +203,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_PEER_PROXY_FROM_ENV", "`1`: reach other sites through `HTTPS_PROXY`", "off"),
         V("DMS_BID_WINDOW_S", "the longest wait for bids"),
         V("DMS_NODE_LOST_AFTER_S", "A silent node of this site counts as lost after this time."),
+        V("DMS_JOB_ORPHANED_S", "Guests are paused when their site is [offline](offline.md) for this time."),
         V("DMS_JOB_LEASE_S", "Work that may move ends when it is cut off for this [time](across.md#leases)."),
         V("DMS_PART_LOST_S", "It is placed again after this time, which must be 8 s longer."),
         V("DMS_DEADLINES", "`original`: [NuNet's deadlines](across.md#after-a-restart-of-the-orchestrator)"),

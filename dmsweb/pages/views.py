@@ -13,13 +13,13 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
 from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment, LendingPause
+from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
 from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.placement.pool.messages import PoolRequest
 from deployments.placement.pool.views import pool_shown
-from deployments.remote.lending.behaviors import STATUS as LENDING
+from deployments.remote.lending.views import build_lending_banner
 from deployments.rules import states
 from deployments.selectors import latest_events, listed_for
 from deployments.views import INFO, LIST, NEW
@@ -73,7 +73,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],
-        "lending_paused": invocation.may(identity, LENDING) and LendingPause.objects.exists(),
+        "lending": build_lending_banner(identity, node) if node else None,
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,
         "may_deploy": invocation.may(identity, NEW),

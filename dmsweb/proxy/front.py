@@ -24,6 +24,7 @@ from deployments.access.open.rules import SLEEPING, WAKING
 from deployments.access.open.services import CONNECTIONS
 from deployments.access.open.traffic import Caller
 from deployments.access.open.visits import visit_enter
+from deployments.lifecycle.nodes.selectors import MACHINE_OFFLINE
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES
@@ -52,13 +53,16 @@ ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
 # A person soon gets a page that shows how the service wakes. Only a program waits for the answer.
 WAKE_S = {Sender.PERSON: 1.5, Sender.PROGRAM: None, Sender.TAB: 0.0, Sender.POLL: 0.0}
-UNAVAILABLE = frozenset((UPDATING, SLEEPING, WAKING, "not_woken"))
+UNAVAILABLE = frozenset((UPDATING, SLEEPING, WAKING, "not_woken", MACHINE_OFFLINE))
 # A service that starts soon: its page asks again by itself.
-WAITS = frozenset(("allocation_not_running", "port_closed", "only_loopback", UPDATING, WAKING))
+WAITS = frozenset(
+    ("allocation_not_running", "port_closed", "only_loopback", UPDATING, WAKING, MACHINE_OFFLINE)
+)
 RETRY_AFTER = (b"retry-after", b"2")
 TITLES = {
     UPDATING: "It is being updated",
     WAKING: "It is waking up",
+    MACHINE_OFFLINE: "Its machine is offline",
     "not_woken": "It cannot wake",
     "port_closed": "Nothing listens there yet",
     "only_loopback": "It listens only to itself",

@@ -21,11 +21,11 @@ from node.machine.rules.hardware import Usage
 from node.machine.rules.quantities import show_bytes
 from node.models import Node, Peer
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, mended_except, notify_operators
+from node.notice.services import mended, mended_except, notify_operators, notify_uninformed_operators
 from node.pages.rules.formats import span
 from node.peers.selectors.agreements import agreements
 from node.peers.selectors.names import identity_name
-from node.workers.selectors import late_s
+from node.workers.selectors import find_silence_start, late_s
 
 # A site that restarts misses one hello, or two.
 HELLOS_MISSED: Final = 3
@@ -48,13 +48,14 @@ def _follow(kind: Kind, alarms: Iterable[Alarm], *, unmended: Iterable[str] = ()
     """Tell of the alarms of a kind that are new. All others are mended, but for the keys in `unmended`."""
     keys = set(unmended)
     for alarm in alarms:
-        notify_operators(kind, **asdict(alarm))
+        send = notify_uninformed_operators if kind in (Kind.NODE_LOST, Kind.SITE_LOST) else notify_operators
+        send(kind, **asdict(alarm))
         keys.add(alarm.key)
     mended_except(kind, keys=keys)
 
 
-def nodes_tell(now: datetime) -> None:
-    """Tell of this site's nodes that stay lost."""
+def nodes_tell(now: datetime, *, awaited: Iterable[str] = ()) -> None:
+    """Tell of this site's nodes that stay lost. The notices about the `awaited` ones last, too."""
     lost = Node.objects.filter(lost_at__lt=now - RETURN_TIME).values_list("pk", "name", "last_seen_at")
     alarms = (
         Alarm(
@@ -62,10 +63,10 @@ def nodes_tell(now: datetime) -> None:
         )
         for key, name, seen in lost
     )
-    _follow(Kind.NODE_LOST, alarms)
+    _follow(Kind.NODE_LOST, alarms, unmended=awaited)
 
 
-def sites_tell(now: datetime, *, with_lost_work: Iterable[str]) -> None:
+def sites_tell(now: datetime, *, with_lost_work: Iterable[str], awaited: Iterable[str] = ()) -> None:
     """Tell of silent sites with which this one has an agreement, and of those that had work of this one.
 
     Other members of a network come and go, and nobody here can bring them back.
@@ -82,9 +83,10 @@ def sites_tell(now: datetime, *, with_lost_work: Iterable[str]) -> None:
             f"/peers/{one.pk}/",
         )
         for one in away
-        if one.did in working or (one.did in agreed and (one.last_seen_at or one.since) < since)
+        if one.did in working
+        or (one.did in agreed and find_silence_start(one.last_seen_at or one.since) < since)
     )
-    _follow(Kind.SITE_LOST, alarms, unmended=(one.did for one in away))
+    _follow(Kind.SITE_LOST, alarms, unmended=(*awaited, *(one.did for one in away)))
 
 
 def delay_tell() -> None:

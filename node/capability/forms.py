@@ -17,7 +17,7 @@ from node.capability.services import PLACE, rates_of
 from node.models import Node
 from node.pages.forms import BehaviorForm
 
-IN_HOURS = ("idle_gpus", "gpu_sleep_after", "gpu_sleep_after_max")
+DURATIONS = ("idle_gpus", "gpu_sleep_after", "gpu_sleep_after_max", "guest_grace", "offline_days")
 _SPAN = re.compile(r"([a-z, -]+?)\s+([0-9:]{4,5})\s*-\s*([0-9:]{4,5})")
 # The field of the form for each path in the reasons of a refusal.
 _FIELDS = {
@@ -31,7 +31,7 @@ _FIELDS = {
     "Preferences.owners": "allow",
     "Preferences.opening_hours": "hours",
     "Preferences.lock_bids": "lock_bids",
-    **{f"Preferences.{name}": name for name in IN_HOURS},
+    **{f"Preferences.{name}": name for name in DURATIONS},
     "Preferences.container_rights": "container_rights",
     f"Preferences.{CONTRACTS}": "contracts",
     "Preferences.prefer": "prefer",
@@ -113,6 +113,16 @@ class CapabilityForm(BehaviorForm):
         label="Reserve resources for bids, in seconds",
         help_text="A bid to another site reserves its resources for this long. Empty: only a commit reserves "
         "resources.",
+    )
+    guest_grace = forms.FloatField(
+        required=False,
+        label="The most seconds that guests get to stop",
+        help_text="It counts when you take the machine back. Empty: 60",
+    )
+    offline_days = forms.FloatField(
+        required=False,
+        label="Days that guests run while their own site is offline",
+        help_text="Then they are paused. It counts for new work. Empty: the site's default, usually 7",
     )
     gpu_sleep_after = HoursField(
         required=False,
@@ -228,7 +238,7 @@ class CapabilityForm(BehaviorForm):
                 CONTRACTS: bool(data["contracts"]) or None,
                 "opening_hours": hours,
                 "lock_bids": data["lock_bids"],
-                **{name: data[name] for name in IN_HOURS},
+                **{name: data[name] for name in DURATIONS},
                 "prefer": data["prefer"],
                 "container_rights": data["container_rights"],
                 "ports_own_site": data["ports_own_site"].strip(),
@@ -270,7 +280,7 @@ def _initial(node: Node) -> dict[str, object]:
         "allow": "\n".join(owners.get("allow", [])),
         "deny": "\n".join(owners.get("deny", [])),
         "lock_bids": f"{lock_s:g}" if lock_s else "",
-        **{name: f"{preferences[name]:g}" if name in preferences else "" for name in IN_HOURS},
+        **{name: f"{preferences[name]:g}" if name in preferences else "" for name in DURATIONS},
         "prefer": ", ".join(f"{name} {weight:g}" for name, weight in preferences.get("prefer", {}).items()),
         "container_rights": preferences.get("container_rights", ""),
         "ports_own_site": preferences.get("ports_own_site", ""),

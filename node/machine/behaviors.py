@@ -9,6 +9,8 @@ from pydantic import ConfigDict, Field
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.actors.rules.shapes import Shaped
+from node.capability.rules.preferences import INTERRUPTIBLE
+from node.capability.services import preferences_set
 from node.machine.rules.gpu_state import GpuStatus
 from node.machine.rules.gpus import GpuDocument
 from node.machine.rules.resources import Resources, ResourcesDocument
@@ -64,6 +66,9 @@ class OnboardRequest(OnNode):
         default="",
         alias="GPUs",
         description='GPUs as "index:GiB,index:GiB", or "all" for the dedicated ones, as in a first offer.',
+    )
+    interruptible: bool | None = Field(
+        default=None, alias="Interruptible", description="Guests leave a GPU whenever its owner needs it."
     )
     config: OnboardingConfig = Field(default=OnboardingConfig(), alias="Config")
     cpu: Number | None = Field(default=None, description="Cores; the same as Config's cpu.cores.")
@@ -148,6 +153,8 @@ def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
     amount = onboarding.onboard(
         call, request.resources(), gpus=request.gpus, no_gpu=request.no_gpu, provisional=request.provisional
     )
+    if request.interruptible is not None:
+        preferences_set(call, {INTERRUPTIBLE: request.interruptible or None}, whole=False)
     notes = onboarding.list_gpu_notes(hardware_of(call.node), amount)
     return OnboardResponse(
         success=True, config={"onboarded_resources": amount.document()}, notes=notes or None

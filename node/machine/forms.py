@@ -11,6 +11,7 @@ from django import forms
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
+from node.capability.rules.preferences import INTERRUPTIBLE, is_interruptible
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts, Usage
 from node.machine.rules.quantities import GIB, show_bytes
@@ -39,6 +40,11 @@ class OnboardForm(BehaviorForm):
     ram = forms.DecimalField(label="Memory", min_value=Decimal("0.01"), decimal_places=2, max_digits=12)
     disk = forms.DecimalField(label="Disk", min_value=Decimal("0.01"), decimal_places=2, max_digits=12)
     gpus = forms.MultipleChoiceField(label="GPUs", required=False, widget=forms.CheckboxSelectMultiple)
+    interruptible = forms.BooleanField(
+        label="I also use this machine myself",
+        required=False,
+        help_text="Guests leave a GPU when your games, programs or deployments need it, and return when it is quiet.",
+    )
 
     units = {"cpu": "cores", "ram": "GiB", "disk": "GiB"}
 
@@ -51,7 +57,7 @@ class OnboardForm(BehaviorForm):
         self.base = find_base_offer(
             getattr(node, "onboarding", None), self.facts, Usage.parse(usage) if usage else unused
         )
-        kwargs.setdefault("initial", self._initial())
+        kwargs.setdefault("initial", self._initial() | {INTERRUPTIBLE: is_interruptible(node.preferences)})
         super().__init__(*args, **kwargs)
         self.fields["gpus"].choices = [(str(gpu.index), _gpu_label(gpu)) for gpu in self.facts.gpus]  # type: ignore[attr-defined]
         self.hints = {
@@ -77,6 +83,8 @@ class OnboardForm(BehaviorForm):
             name: f"{data[name]}GiB" for name in ("ram", "disk") if name in self.changed_data
         }
         request = {"cpu": float(data["cpu"]), **sizes}
+        if INTERRUPTIBLE in self.changed_data and self.facts.gpus:
+            request["Interruptible"] = data[INTERRUPTIBLE]
         if "gpus" not in self.changed_data:
             return request
         return {**request, "NoGPU": not data["gpus"], "GPUs": self._format_gpus(data["gpus"])}
@@ -86,6 +94,8 @@ class OnboardForm(BehaviorForm):
         values = {name: self[name].value() or "…" for name in self.units}
         gpus = self._format_gpus(self["gpus"].value() or [])
         tail = f"--gpus {gpus}" if gpus else "--no-gpu"
+        if self[INTERRUPTIBLE].value():
+            tail += " --interruptible"
         return (
             f"{DMS} onboard{self.option} --cpu {values['cpu']} --ram {values['ram']}GiB "
             f"--disk {values['disk']}GiB {tail}"

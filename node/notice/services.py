@@ -44,6 +44,12 @@ def notify_operators(kind: Kind, *, key: str, title: str, text: str = "", path: 
         _write(operators(), kind, key, title, text, path)
 
 
+def notify_uninformed_operators(kind: Kind, *, key: str, title: str, text: str = "", path: str = "") -> None:
+    """Tell those operators who have no notice of this cause yet, as owners of work may have."""
+    informed = set(_about(kind, key).values_list("to", flat=True))
+    _write([person for person in operators() if person.pk not in informed], kind, key, title, text, path)
+
+
 def mended(kind: Kind, *, key: str) -> None:
     """Note that a cause has ended, so that it makes a new notice when it comes back."""
     _release(_about(kind, key))

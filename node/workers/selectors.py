@@ -45,6 +45,11 @@ def awake_at() -> datetime | None:
     return None if since is None else datetime.fromtimestamp(since, UTC)
 
 
+def find_silence_start(heard_at: datetime) -> datetime:
+    """Return since when this machine has listened in vain for another one that it last heard at `heard_at`."""
+    return max(heard_at, awake_at() or heard_at)
+
+
 def node_state(node: Node | None, now: datetime | None = None) -> str:
     """Return the word for a node's state: ready, draining, drained, not onboarded, offline, node lost, unknown.
 

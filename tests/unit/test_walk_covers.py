@@ -21,7 +21,7 @@ LEFT_OUT = {
         storage/move
     """,
     "It changes which sites and nodes there are, or what they offer. The walk has two fixed ones.": """
-        firewall/accept firewall/set node/onboarding/lending/pause node/onboarding/offboard
+        firewall/accept firewall/set node/onboarding/lending/pause node/onboarding/offboard node/onboarding/goodbye
         node/onboarding/onboard node/peers/accept node/peers/block node/peers/connect node/peers/end node/peers/invite
         node/peers/invite/end node/peers/join node/peers/unblock node/preferences/set node/workers/end
         node/workers/invite node/workers/redeem node/hosts/lead

@@ -38,6 +38,7 @@ class Inside:
 
     user: tuple[int, int]
     read: Callable[[str], Iterator[bytes] | None]
+    working_directory: str = "/"
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,9 @@ from typing import Any
 
 import psutil
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.usage import GpuPortion
+from node.machine.rules.gpu_state import compute_desktop_bytes
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from workers.probes.gpu import gpus
@@ -51,6 +53,23 @@ class GpuLook:
                 }
             )
         return found
+
+    def find_cards_used_by_others(self, workload_pids: Set[int]) -> list[Gpu]:
+        """Return the cards on which other programs compute, play or hold much memory. A desktop does none of that."""
+        used = []
+        for use in self.uses:
+            listed = self.by_process.get(use.gpu.uuid, {})
+            # In a container or under WSL2, the driver knows workloads by ids that do not exist here.
+            others = [
+                process
+                for pid, process in listed.items()
+                if pid not in workload_pids and psutil.pid_exists(pid)
+            ]
+            load = sum(process.busy_percent or 0 for process in others)
+            largest_bytes = max((process.memory_bytes or 0 for process in others), default=0)
+            if load >= NUMBERS.gpu_reclaim_percent or largest_bytes > compute_desktop_bytes(use.gpu):
+                used.append(use.gpu)
+        return used
 
 
 def look(library: Any = None) -> GpuLook:

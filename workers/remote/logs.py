@@ -19,6 +19,7 @@ from deployments.access.logs.cursor import unpack
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece, broken, notice
 from deployments.models import Allocation
+from deployments.models.allocation import END_KNOWN_AT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from node.models import Node
@@ -130,7 +131,9 @@ def whole(allocation: Allocation) -> bool:
 
 def comes(allocation: Allocation, now: datetime) -> bool:
     """Say whether the log of an allocation that has ended on another site is still on its way."""
-    recent = (allocation.ended_at or now) > now - timedelta(seconds=NUMBERS.remote_logs_late_s)
+    recent = (allocation.end_reported_at or allocation.ended_at or now) > now - timedelta(
+        seconds=NUMBERS.remote_logs_late_s
+    )
     return bool(allocation.node.site and allocation.attempt) and recent and not whole(allocation)
 
 
@@ -181,10 +184,14 @@ def keep_if_due(allocation_id: str) -> None:
 def due(now: datetime) -> list[str]:
     """Return the allocations on other sites that have ended recently and whose logs are not stored here."""
     remote = Node.known.exclude(site="").values("pk")
-    rows = Allocation.objects.filter(
-        node__in=remote,
-        status__in=states.ALLOCATION_TERMINAL,
-        attempt__gt=0,
-        ended_at__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s),
-    ).defer("spec")
+    rows = (
+        Allocation.objects.alias(end_known_at=END_KNOWN_AT)
+        .filter(
+            node__in=remote,
+            status__in=states.ALLOCATION_TERMINAL,
+            attempt__gt=0,
+            end_known_at__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s),
+        )
+        .defer("spec")
+    )
     return [row.pk for row in rows.select_related("deployment").order_by("ended_at")[:1000] if not whole(row)]

@@ -23,6 +23,7 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import DOCUMENTS, Allocation, Part
+from deployments.models.allocation import END_KNOWN_AT
 from deployments.remote.services.routing import naming, site_of
 from deployments.rules import states
 from deployments.rules.paths import path_at
@@ -183,7 +184,8 @@ def comes(allocation: Allocation, now: datetime) -> bool:
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
         or not (on_other_node(allocation.node) or site_of(allocation))
-        or (allocation.ended_at or now) < now - timedelta(seconds=NUMBERS.results_late_s)
+        or (allocation.end_reported_at or allocation.ended_at or now)
+        < now - timedelta(seconds=NUMBERS.results_late_s)
     ):
         return False
     folder = attempt_folder(allocation, allocation.attempt)
@@ -291,12 +293,16 @@ def _sift(path: Path) -> None:
 
 def due(now: datetime) -> list[str]:
     """Return the allocations on other nodes and sites whose results are not here yet."""
-    rows = Allocation.objects.filter(
-        spec__results__isnull=False,
-        status__in=states.ALLOCATION_TERMINAL,
-        attempt__gt=0,
-        ended_at__gt=now - timedelta(seconds=NUMBERS.results_late_s),
-    ).exclude(node=local_node())
+    rows = (
+        Allocation.objects.alias(end_known_at=END_KNOWN_AT)
+        .filter(
+            spec__results__isnull=False,
+            status__in=states.ALLOCATION_TERMINAL,
+            attempt__gt=0,
+            end_known_at__gt=now - timedelta(seconds=NUMBERS.results_late_s),
+        )
+        .exclude(node=local_node())
+    )
     rows = (
         rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS)).order_by("ended_at")
     )

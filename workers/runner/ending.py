@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -13,6 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
 from deployments.lifecycle.allocation.services.assignments import to_be_killed
 from deployments.models import Allocation
+from deployments.remote.lending.pauses import find_eviction_grace_s
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
@@ -47,6 +49,9 @@ def stop(job: Job) -> Steps:
     asked_ns = allocation.workload.stop_grace_period
     usual_s = NUMBERS.allocation_stop_grace_s if asked_ns is None else min(float(asked_ns) / 1e9, GRACE_MAX_S)
     asked_s = allocation.grace_s if allocation.grace_attempt == allocation.attempt else None
+    # A guest's hooks and its own stop share the time that the machine's owner allows.
+    allowed_s, began = find_eviction_grace_s(allocation, timezone.now()), time.monotonic()
+    usual_s, asked_s = min(usual_s, allowed_s), asked_s and min(asked_s, allowed_s)
     grace_s = stop_grace_s(allocation, timezone.now(), usual_s if asked_s is None else asked_s)
     try:
         executor, handed_over = executor_of(allocation), False
@@ -55,7 +60,8 @@ def stop(job: Job) -> Steps:
         ):  # a kill, or the end of its lease, leaves no time for this
             handed_over = names.hand_over(job)
             before_stop(job, executor, grace_s)
-            grace_s = stop_grace_s(allocation, timezone.now(), grace_s)
+            left_s = max(0.0, allowed_s - round(time.monotonic() - began))
+            grace_s = stop_grace_s(allocation, timezone.now(), min(grace_s, left_s))
         execution = executor.stop(allocation.execution_id, grace_s)
         if handed_over:
             names.follow(allocation)  # at once: nothing answers at its address until then
@@ -117,7 +123,7 @@ def finish(job: Job, ending: Ending) -> Steps:
         return
     if allocation.declared.balanced or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
-    if _site_takes_copy(allocation):
+    if allocation.checkpoint_due or _site_takes_copy(allocation):
         send(KEEP_RESULTS, allocation.pk, queue=NETWORK)
     try:
         remove_unless_kept(allocation, executor_of(allocation))

@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.rules.assignments import Ending
 from deployments.models import Allocation
 from deployments.rules.failures import CRASHES, Cause
-from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_fault_key
+from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
 from node.machine.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
@@ -77,7 +77,7 @@ class GpuWatch:
             return []
         reported, missing = {use.gpu.identity for use in uses}, set()
         for gpu in amount_of(offer, node).gpus:
-            key = make_fault_key(gpu)
+            key = make_gpu_key(gpu)
             if gpu.identity not in reported:
                 self.checked_at.pop(key, None)
                 reason = _read_driver_problem() or NOT_REPORTED

@@ -17,6 +17,7 @@ from deployments.lifecycle.allocation.rules.usage import GpuPortion, cpu_percent
 from deployments.lifecycle.allocation.services.samples import is_kept, samples_keep
 from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import furthest_over, over, why_it_ends
+from node.capability.rules.preferences import INTERRUPTIBLE
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.quantities import show_bytes
 from node.machine.services.ledger import over_set
@@ -26,6 +27,7 @@ from node.volume.services import charges_on
 from workers.executors.base import Cause, Executor, ExecutorError, Stats
 from workers.executors.registry import executors
 from workers.probes.gpu_use import GpuLook, look
+from workers.runner.owner_watch import OwnerWatch
 
 logger = logging.getLogger(__name__)
 OVER_STEP_BYTES = 16 << 20
@@ -51,6 +53,7 @@ class Sampler:
         self._executors = executors(node.identity.did) if having is None else having
         self._before: dict[str, tuple[Stats, datetime]] = {}
         self._over_bytes: int | None = None
+        self._owner_watch = OwnerWatch(node)
 
     def turn(self) -> int:
         """Sample every running allocation once, and return how many samples were stored."""
@@ -60,8 +63,12 @@ class Sampler:
             for allocation in running
             if allocation.execution_id in self._before
         }
-        gpus = look() if any(allocation.gpus for allocation in running) else None
+        interruptible = Node.objects.filter(
+            pk=self._node.pk, **{f"preferences__{INTERRUPTIBLE}": True}
+        ).exists()
+        gpus = look() if interruptible or any(allocation.gpus for allocation in running) else None
         kept = 0
+        pids: dict[str, tuple[int, ...]] = {}
         used: dict[str, int] = {}
         for name, executor in self._executors.items():
             mine = {
@@ -77,8 +84,11 @@ class Sampler:
             used |= {
                 key: max(0, stats.ram_used_bytes - stats.ram_cache_bytes) for key, stats in readings.items()
             }
+            pids |= {key: stats.processes for key, stats in readings.items()}
             kept += samples_keep(self._samples(mine, readings, gpus))
         self._relieve({allocation.execution_id: allocation for allocation in running}, used)
+        used_by_owner = _find_cards_used_by_owner(gpus, running, pids) if gpus and interruptible else []
+        self._owner_watch.review(used_by_owner, timezone.now())
         return kept
 
     def _relieve(self, running: Mapping[str, Running], used: Mapping[str, int]) -> None:
@@ -164,6 +174,15 @@ COPIED = (
     "disk_used_bytes",
     "pids",
 )
+
+
+def _find_cards_used_by_owner(
+    gpus: GpuLook, running: Iterable[Running], pids: Mapping[str, Iterable[int]]
+) -> list[Gpu]:
+    # A workload whose processes are unknown would pass for the owner, and evict itself.
+    unknown = {gpu.identity for work in running if not pids.get(work.execution_id) for gpu in work.gpus}
+    used = gpus.find_cards_used_by_others({pid for listed in pids.values() for pid in listed})
+    return [gpu for gpu in used if gpu.identity not in unknown]
 
 
 def _gpus(allocation: Running, told: Stats, gpus: GpuLook | None) -> list[GpuPortion]:

@@ -105,5 +105,7 @@ def _leave(node: Node) -> None:
         leave(node, timezone.now())
         # The work of a node that stops on request is not redeployed, so its executions may continue without limit.
         fencing.FENCE.forget()
+        if on_worker_node():
+            loss.review_work_on(node)
     except DatabaseFault as fault:
         logger.warning("the stop of this worker could not be stored: %s", fault)

@@ -21,6 +21,7 @@ from deployments.lifecycle.nodes.services.loss import note_lost_nodes
 from deployments.lifecycle.notice.health import unhealthy_tell
 from deployments.lifecycle.notice.limits import quotas_tell, times_tell
 from deployments.lifecycle.notice.lines import line_tell, lines_due
+from deployments.lifecycle.notice.offline import notify_of_offline_machines
 from deployments.remote.selectors import sites_with_lost_parts
 from node.actors.nonces import purge
 from node.alarm import services as alarms
@@ -119,10 +120,11 @@ def news() -> None:
 def troubles() -> None:
     """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
     now = timezone.now()
-    alarms.nodes_tell(now)
+    awaited = notify_of_offline_machines(now)
+    alarms.nodes_tell(now, awaited=awaited)
     alarms.delay_tell()
     alarms.firewalls_tell()
-    alarms.sites_tell(now, with_lost_work=sites_with_lost_parts())
+    alarms.sites_tell(now, with_lost_work=sites_with_lost_parts(), awaited=awaited)
     unhealthy_tell(now)
     times_tell(now)
     quotas_tell(now)

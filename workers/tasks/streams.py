@@ -9,7 +9,10 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.selectors import holder_of
+from deployments.lifecycle.allocation.services.checkpoints import list_due_checkpoints, store_checkpoint
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
 from deployments.services.series import series_wake
@@ -21,8 +24,10 @@ from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
+from workers.storage.files.checkpoints import pack_checkpoint
 from workers.storage.files.results import KEEP_RESULTS
 from workers.storage.site import ended
+from workers.storage.site.access import Unavailable
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 from workers.streams.terminals import AllocationTerminals
 
@@ -45,8 +50,26 @@ def keep_log(allocation_id: str) -> None:
 def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site, and fill the site's storage."""
     remote_results.fetch_if_due(allocation_id)
+    _make_checkpoint_if_due(allocation_id)
     _tell_array(allocation_id)
     _store(allocation_id)
+
+
+@alone
+def _make_checkpoint_if_due(allocation_id: str) -> None:
+    instance = list_due_checkpoints().filter(pk=allocation_id).first()
+    if instance is None or remote_results.comes(instance, timezone.now()):
+        return
+    digest, problem = None, ""
+    if instance.started_at and instance.status != Allocation.Status.COMPLETED:
+        try:
+            digest, problem = pack_checkpoint(instance)
+        except Unavailable:
+            return  # the site's storage may be back at the next sweep
+        except Refusal as refusal:
+            problem = f"the next attempt does not get these results: {refusal.detail}"
+    store_checkpoint(instance, digest, problem)
+    deployment_advance(instance.deployment_id)
 
 
 def _store(allocation_id: str) -> None:
@@ -67,7 +90,7 @@ def logs() -> None:
     now = timezone.now()
     for key in remote_logs.due(now):
         send_once(KEEP_LOG, key, queue=NETWORK)
-    for key in remote_results.due(now):
+    for key in (*remote_results.due(now), *list_due_checkpoints().values_list("pk", flat=True)):
         send_once(KEEP_RESULTS, key, queue=NETWORK)
     if storage_in_use():
         send_once(TEND, queue=NETWORK)

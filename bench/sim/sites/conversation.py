@@ -183,6 +183,8 @@ class Conversation:
         part, now = self.part, self._world.now
         waits = part.observed_generation < part.generation or part.state is PartState.REVERTING
         self.store(heard_at=now, lost_at=None, tries=0)
+        if part.lost_at is not None:
+            self.deployment.wake()
         self._later(0 if waits else seconds(self._lease().asked_next(now)) - self._world.loop.now)
 
     def _take_instances(self, report: Report) -> None:
@@ -225,6 +227,7 @@ class Conversation:
             ),
             given_back="given back" if (one.retired or one.paused) and not self.site.whole else "",
             paused=one.paused,
+            interruption=one.interruption,
         )
         if (new := believed(known, reported, report.job, self._world.now)) is not None:
             self.deployment.change(
@@ -238,6 +241,7 @@ class Conversation:
                 health=new.health,
                 up_at=new.up_at,
                 early_ends=new.early_ends,
+                interruption=row.interruption or one.interruption,
                 desired_attempt=0 if new.ended else row.desired_attempt,
             )
             self.deployment.wake()

@@ -103,6 +103,8 @@ class Deployment:
             predecessors=tuple(one.as_predecessor() for one in self.predecessors if not one.rows.ended),
             setbacks=len({one.round for one in rows.instances if one.cause in ENDED_THERE}),
             bidding=bidding,
+            job=rows.job
+            and replace(rows.job, downtime_s=self.site.measure_downtime_s(rows.job.confirmed_at)),
         )
 
     def as_predecessor(self) -> Predecessor:

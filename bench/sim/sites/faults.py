@@ -1,4 +1,4 @@
-"""Machines that die or are cut off, sites whose processes crash, and their return."""
+"""Machines that die, are suspended or cut off, sites whose processes crash, and their return."""
 
 from __future__ import annotations
 
@@ -30,9 +30,19 @@ def crash(world: World, site: Site, *, away: bool) -> None:
     _changed(world, site, was_up=was_up)
 
 
+def suspend(world: World, site: Site, *, suspended: bool) -> None:
+    """Let a site stand still together with its containers, or continue."""
+    was_up, site.suspended = site.up, suspended
+    _changed(world, site, was_up=was_up)
+
+
 def _changed(world: World, site: Site, *, was_up: bool) -> None:
     starts = site.up and not was_up
     site.starts += starts
+    if starts:
+        site.downtimes.append((site.down_since, world.loop.now))
+    elif was_up and not site.up:
+        site.down_since = world.loop.now
     for node in site.nodes:
         if node.works:
             _back(node)

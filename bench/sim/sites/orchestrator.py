@@ -148,6 +148,8 @@ class Orchestrated(Deployment):
         launch = all(one in starting for one in unfinished)
         self._closes_at, self.predecessors = None, before
         self.reopen(round=self.rows.round + 1, deadline_at=now + DEADLINE, running_at=None if launch else now)
+        for instance in current:
+            self.change(instance.key, interruption=None)
         for one in (one for one in starting if not one.retired):
             self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
         self.advance(Waiting())
@@ -171,6 +173,8 @@ class Orchestrated(Deployment):
     def apply(self, plan: Plan) -> Bidding:
         """Stop predecessors, ask for bids, and commit."""
         bidding: Bidding = None
+        if plan.facts.queued and not plan.expected.queued:  # the time in the queue does not count
+            self.store(deadline_at=self.world.now + DEADLINE)
         for action in plan.actions:
             self._follow_move(plan, action)
             if isinstance(action, StopPredecessors):
@@ -231,7 +235,7 @@ class Orchestrated(Deployment):
             return Waiting()
         self._closes_at = None
         if not self._winners:
-            return Unplaced(self.rows.nodes_of(action.names), ())
+            return Unplaced(self.rows.nodes_of(action.names), (), may_wait=self.rows.queue_wanted)
         return facts.Won({name: node.seen_by(self.site) for name, node in self._winners.items()})
 
     def _refusers(self) -> set[str]:
@@ -289,7 +293,9 @@ class Orchestrated(Deployment):
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""
         site, now = self.world.sites[name], self.world.now
-        part = self.rows.parts.get(name) or Part(site=name, name=name, whole=site.whole, heard_at=now)
+        part = self.rows.parts.get(name) or Part(
+            site=name, name=name, whole=site.whole, heard_at=now, offline_limit_s=site.offline_limit_s
+        )
         self.store(parts={**self.rows.parts, name: with_wish(part, Desired.HOLD, now)})
         if name not in self.conversations:
             self.conversations[name] = Conversation(self, site)

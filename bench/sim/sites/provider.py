@@ -20,6 +20,7 @@ from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop
 from deployments.engine.rules.phases import BESIDE
 from deployments.engine.subjects import Instance
 from deployments.remote.rules.believing import JobReport
+from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
@@ -69,7 +70,7 @@ class Job(Deployment):
         self, world: World, site: Site, key: str, home: Site, hear: Callable[[Report], Heard]
     ) -> None:
         now = world.now
-        job = subjects.Job(whole=site.whole, confirmed_at=now)
+        job = subjects.Job(whole=site.whole, confirmed_at=now, offline_limit_s=site.offline_limit_s)
         times: dict[str, Any] = {"changed_at": now, "begun_at": now, "deadline_at": now}
         super().__init__(world, site, Facts(id=key, version={}, job=job, status=Status.COMMITTING, **times))
         self.epoch = self.generation = self._sequence = self._tries = 0
@@ -171,7 +172,7 @@ class Job(Deployment):
             self._go_on()
             self.do(SwitchOver("its orchestrator asks for it", (one,)))
         if let_go or not keeps_bids(self.world, self.rows.id, [one]):
-            failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED}
+            failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED, "interruption": None}
             self.change(one.key, desired=Desired.RUN, attempt=one.attempt + 1, **failed)
         else:
             self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
@@ -194,7 +195,9 @@ class Job(Deployment):
         job, live = self.terms, self.rows.live
         leased = job.lease_s and any(one.leased for one in live)
         held = job.committed_until if any(one.desired is Desired.HOLD for one in live) else None
-        ends = seconds(job.confirmed_at) + (job.lease_s if leased else NUMBERS.job_orphaned_s)
+        ends = seconds(job.confirmed_at) + (
+            job.lease_s if leased else resolve_offline_limit_s(job.offline_limit_s)
+        )
         return min(ends, seconds(held) if held else math.inf)
 
     def _listed(self) -> tuple[Instance, ...]:

@@ -62,19 +62,31 @@ class Site:
     whole: bool = False
     crashed: bool = False  # its processes are away, and its containers run on
     cut: bool = False  # from all other sites
+    suspended: bool = False  # its processes and its containers stand still
     starts: int = 0
+    downtimes: list[tuple[float, float]] = field(default_factory=list, repr=False)
+    down_since: float = 0.0
     nodes: list[Node] = field(default_factory=list, repr=False)
     deployments: dict[str, Deployment] = field(default_factory=dict, repr=False)
 
     @property
     def up(self) -> bool:
         """Whether its processes run."""
-        return not self.crashed and (not self.nodes or self.nodes[0].on)
+        return not (self.crashed or self.suspended) and (not self.nodes or self.nodes[0].on)
 
     @property
     def reachable(self) -> bool:
         """Whether it sends and gets messages."""
         return self.up and not self.cut
+
+    @property
+    def offline_limit_s(self) -> float | None:
+        """The limit that its bids name."""
+        return None if self.whole else NUMBERS.job_orphaned_s
+
+    def measure_downtime_s(self, since: datetime) -> float:
+        """Return for how long it was down after a moment."""
+        return sum(max(0.0, end - max(start, seconds(since))) for start, end in self.downtimes)
 
 
 @dataclass(frozen=True, slots=True)

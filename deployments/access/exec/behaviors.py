@@ -11,6 +11,7 @@ from deployments.access.exec.messages import ExecOptions
 from deployments.access.exec.services import EXEC, exec_ask
 from deployments.access.open.behaviors import OpenResponse, PortNamed, open_ticket
 from deployments.access.open.rules import HOST_PATTERN
+from deployments.lifecycle.nodes.selectors import require_online_machine
 from deployments.lifecycle.sleep.services import demand_awake
 from deployments.models import Allocation
 from deployments.outside import Command
@@ -54,10 +55,22 @@ class ExecResponse(Message):
 )
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
-    allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
+    command = request.run()
+    allocation = allocation_get(
+        call.invoker,
+        request.ensemble_id,
+        request.allocation_name,
+        call.path,
+        replaced=_only_reads_files(command),
+    )
     _demand_login(call)
-    _wake(call, allocation)
-    return exec_ticket(call, allocation, request.run(), "/ws/exec/")
+    if allocation.current:
+        _wake(call, allocation)
+    return exec_ticket(call, allocation, command, "/ws/exec/")
+
+
+def _only_reads_files(command: Command) -> bool:
+    return bool(command.files) and command.files not in CHANGING
 
 
 class ConnectRequest(PortNamed):
@@ -90,6 +103,7 @@ def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
 def _wake(call: Call, allocation: Allocation) -> None:
     if allocation.stopping or allocation.status != Allocation.Status.RUNNING:
         demand_awake(allocation.deployment, call.invoker.name)
+    require_online_machine(allocation)
 
 
 def _demand_login(call: Call) -> None:
@@ -106,13 +120,14 @@ def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str)
     """Issue the ticket for a command inside a running allocation. `door` is the path of the WebSocket."""
     if outside.OUTSIDE.terminals is None:
         raise Refusal("exec_unavailable", "this process cannot run commands inside allocations", status=503)
-    reads = command.files and command.files not in CHANGING
+    reads = _only_reads_files(command)
     if allocation.status != Allocation.Status.RUNNING and not (
         reads and allocation.status in states.ALLOCATION_TERMINAL
     ):
+        why = allocation.deployment.waits_for_machine and allocation.deployment.reason
         raise Refusal(
             "allocation_not_running",
-            f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
+            why or f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
             status=409,
             hint=f"{DMS} show tells why it does not run, and {DMS} logs shows its log",
         )

@@ -12,6 +12,11 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.cordons import read_cordons
+from deployments.lifecycle.nodes.selectors import (
+    build_offline_refusal,
+    find_offline_sleeper,
+    find_offline_work,
+)
 from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, sleep_after_s
 from deployments.models import DOCUMENTS, Allocation, Deployment, Part
 from deployments.rules import states
@@ -49,12 +54,15 @@ class Route:
     asleep: bool = False
     waking: bool = False
     queued: bool = False
+    offline: bool = False  # the machines of all its replicas are
     drain_s: float = 0.0
     expected: int = 0
     target_requests: int = 0
 
     def refusal(self) -> Refusal:
         """Return the refusal for a route without copies."""
+        if self.offline:
+            return build_offline_refusal(self.why)
         return Refusal("allocation_not_running", self.why, status=409)
 
 
@@ -64,6 +72,8 @@ def route_of(deployment_id: str, name: str) -> Route:
     if deployment is None:
         return Route(why="the deployment no longer exists")
     if deployment.asleep_at is not None and not deployment.site:
+        if sleeper := find_offline_sleeper(deployment):
+            return Route(why=f"{name} is {sleeper.describe()}", offline=True)
         queued = deployment.queued_at is not None
         return Route(changing=True, asleep=deployment.sleeping, waking=True, queued=queued)
     lost = Part.objects.filter(deployment=deployment, site=OuterRef("node__site"), lost_at__isnull=False)
@@ -85,6 +95,11 @@ def route_of(deployment_id: str, name: str) -> Route:
             "early_ends",
         )
     )
+    if deployment.waits_for_machine or (rows and all(row.lost for row in rows)):
+        for work in find_offline_work(instances):
+            return Route(why=f"{name} is {work.describe()}", offline=True)
+    if deployment.waits_for_machine:
+        return Route(why=f"{name} is waiting for a machine, because its own was taken back")
     updating = deployment.update_id is not None or deployment.status == states.UPDATING
     waking = _wakes(deployment) and any(row.desired != Desired.STOP for row in rows)
     changing = waking or (

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Uncommitted, Unplaced
-from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, WriteOff
+from deployments.engine.plan import Action, Discard, Evict, Fail, Retire, Stop, Suspend, WriteOff
 from deployments.engine.rules import earlier_releases, placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
@@ -16,9 +17,10 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance, Job
 from deployments.remote.rules.leases import LATE
+from deployments.remote.rules.offline import find_pause_reason
 from deployments.rules.failures import ENDED_THERE, Cause
-from deployments.rules.reasons import not_placed, too_late
-from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
+from deployments.rules.reasons import LENDING, Line, not_placed, too_late
+from deployments.rules.states import WANTED, AllocationStatus, Desired, Interruption, Status
 from node.pages.rules.formats import span
 
 ASLEEP: Final = "the deployment sleeps"
@@ -29,26 +31,42 @@ def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
     """At a provider, end the instances that it may no longer run. If those are all, the job ends."""
     job = facts.job
     assert job is not None
-    silent_s = (now - job.confirmed_at).total_seconds()
-    if job.parted or silent_s > NUMBERS.job_orphaned_s:
+    silent_s = (now - job.confirmed_at).total_seconds() - job.downtime_s
+    offline = find_pause_reason(silent_s, job.offline_limit_s, job.budget_s)
+    if job.parted or (offline and job.offline_limit_s is None):
         yield Fail(job.parted or f"its orchestrator was silent for {silent_s:.0f} s")
         return
-    unwanted = grouped(facts.instances, lambda one: _not_kept(facts, job, one, now))
-    staying = any(one.active for one in unwanted.pop("", ()))
-    for why, instances in unwanted.items():
-        if earlier_releases.whole_job(facts) or not staying:
-            yield Fail(why, given_back=True)
+
+    def judge(instance: Instance) -> tuple[str, Interruption | None]:
+        if reason := _not_kept(facts, job, instance, now):
+            return reason, None
+        if not instance.active or instance.phase is Phase.HELD:
+            return "", None
+        if instance.machine.reclaimed:
+            return wording.reclaimed(instance.machine), Interruption.EVICTED
+        return offline, Interruption.SITE_OFFLINE if offline else None
+
+    unwanted = grouped(facts.instances, judge)
+    staying = any(instance.active for instance in unwanted.pop(("", None), ()))
+    only_interrupted = all(interruption for _, interruption in unwanted)
+    for (reason, interruption), instances in unwanted.items():
+        if earlier_releases.whole_job(facts) or not (staying or only_interrupted):
+            yield Fail(reason, given_back=True)
             return
-        for pauses, alike in grouped(instances, _pauses_at_provider).items():
-            yield Evict(why, alike) if pauses else Retire(why, alike)
+        for pauses, alike in grouped(instances, partial(_pauses_at_provider, interruption)).items():
+            yield Evict(reason, alike, interruption) if pauses else Retire(reason, alike, interruption)
+    if unwanted and not staying:
+        yield Suspend("; ".join(reason for reason, _ in unwanted))
 
 
-def _pauses_at_provider(instance: Instance) -> bool:
-    return instance.can_pause and instance.machine.reclaimed and not instance.leased
+def _pauses_at_provider(interruption: Interruption | None, instance: Instance) -> bool:
+    if interruption is Interruption.SITE_OFFLINE:
+        return instance.phase is Phase.SERVING  # its site decides what runs again
+    return interruption is Interruption.EVICTED and instance.can_pause and not instance.leased
 
 
 def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
-    """Return why a provider gives an instance back, or ""."""
+    """Return why a provider gives an instance back for good, or ""."""
     if not one.active:
         return one.detail if one.cause == Cause.NODE_LOST and one.desired in WANTED else ""
     silent_s = (now - job.confirmed_at).total_seconds()
@@ -62,9 +80,7 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
         return f"its orchestrator was silent for {silent_s:.0f} s"
     if one.uncovered:
         return "its contract has ended"
-    if one.spare:
-        return wording.unwelcome(one.machine)
-    return wording.reclaimed(one.machine) if one.machine.reclaimed and not facts.launching else ""
+    return wording.unwelcome(one.machine) if one.spare else ""
 
 
 def fail(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -73,8 +89,18 @@ def fail(facts: Facts, now: datetime) -> Iterator[Action]:
     if not facts.launching or (facts.job is not None and not earlier_releases.whole_job(facts)):
         return
     if action := _forbidden(facts) or _late(facts, now) or _broken(facts) or _unplaced(facts, now):
+        if reason := _find_machine_absence(facts, action.lines):
+            yield Suspend(f"it sleeps on: {reason}")
+            return
         spared = [str(one) for one in facts.predecessors if not one.stopping]
         yield Fail(f"{action.reason}; {', '.join(spared)} keeps running", action.lines) if spared else action
+
+
+def _find_machine_absence(facts: Facts, lines: Iterable[Line]) -> str:
+    """Return why the machine of a waking deployment is offline or taken back, or "". That is no failure."""
+    machines = {instance.machine.name for instance in facts.waking}
+    pauses = (line["message"] for line in lines if line["peer"] in machines and line["check"] == LENDING)
+    return facts.offline_reason or next(pauses, "")
 
 
 def _forbidden(facts: Facts) -> Fail | None:
@@ -82,7 +108,7 @@ def _forbidden(facts: Facts) -> Fail | None:
 
 
 def _late(facts: Facts, now: datetime) -> Fail | None:
-    if facts.queued or facts.recoveries or now <= facts.deadline_at:
+    if facts.queued or facts.recoveries or facts.due_checkpoints or now <= facts.deadline_at:
         return None
     unready = {one.name for one in facts.active if not one.ready}
     if facts.status is Status.PROVISIONING and unready <= facts.unwaited.kept:

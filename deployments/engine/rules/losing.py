@@ -7,7 +7,7 @@ those with `failure_recovery: redeploy` (`workers.runtime.fencing`). Each side c
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
@@ -66,7 +66,13 @@ def _fenced(facts: Facts, instance: Instance) -> bool:
 
 
 def _given_up(part: Part, now: datetime) -> str:
-    """Return why a lost site is no longer waited for at all, or "". After some hours it ends its job by itself."""
-    if part.lost_at is not None and now - part.lost_at > timedelta(seconds=NUMBERS.job_orphaned_s):
-        return f"{part.name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
+    """Return why a lost site is no longer waited for at all, or "".
+
+    A release before 0.5 fails its job at the limit. A later one does not count its own downtime, and only pauses the
+    job, so its work may continue after any silence.
+    """
+    if part.lost_at is not None and part.offline_limit_s is None:
+        silent_s = (now - part.lost_at).total_seconds() - part.downtime_s
+        if silent_s > NUMBERS.job_orphaned_earlier_s:
+            return f"{part.name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
     return part.abandoned

@@ -11,15 +11,16 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, BeginMove, CopyRest, CopyVolumes
-from deployments.engine.rules import earlier_releases
+from deployments.engine.rules import earlier_releases, wording
 from deployments.engine.rules.retiring import may_move
-from deployments.rules.states import TransferState
+from deployments.engine.subjects import Instance
+from deployments.rules.states import Interruption, TransferState
 from deployments.spec.ensemble.model import AllocationType
 
 
 def on_notice(facts: Facts, now: datetime) -> Iterator[Action]:
     """Move the ensemble nodes away from machines whose owners want them back, unless that would lose files."""
-    told = [one for one in facts.current.values() if one.notice and (one.active or may_move(one))]
+    told = [instance for instance in facts.current.values() if _has_to_leave(facts, instance)]
     if not told or facts.update is not None or facts.running_at is None:
         return
     if facts.moved_at is not None and now < facts.moved_at + timedelta(seconds=NUMBERS.move_again_s):
@@ -30,7 +31,16 @@ def on_notice(facts: Facts, now: datetime) -> Iterator[Action]:
     # A task without volumes gains nothing by leaving early.
     leaving = [one for one, spec in specs.items() if spec.type == AllocationType.SERVICE or spec.volumes]
     if leaving:
-        yield BeginMove(leaving[0].notice, {one.node: one.machine for one in leaving})
+        reason = leaving[0].notice or wording.reclaimed(leaving[0].machine)
+        yield BeginMove(reason, {one.node: one.machine for one in leaving})
+
+
+def _has_to_leave(facts: Facts, instance: Instance) -> bool:
+    if instance.notice and (instance.active or may_move(instance)):
+        return True
+    # Its volumes would tie it to the machine that has evicted it, however much capacity others have.
+    stranded = instance.interruption is Interruption.EVICTED and instance.name in facts.missing
+    return stranded and instance.retired and bool(facts.version[instance.name].spec.volumes)
 
 
 def copy(facts: Facts, now: datetime) -> Iterator[Action]:

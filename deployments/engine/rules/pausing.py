@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from deployments.engine.facts import Facts
-from deployments.engine.plan import Action, Evict, Retire
+from deployments.engine.plan import Action, AllowQueueing, Evict, Retire
 from deployments.engine.rules import wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
+from deployments.rules.events import News
 from deployments.rules.failures import Cause, explain
+from deployments.rules.states import AllocationStatus, Interruption
 
 
 def pause_evicted(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -24,6 +26,8 @@ def pause_evicted(facts: Facts, now: datetime) -> Iterator[Action]:
     evicted = grouped(facts.instances, lambda instance: _find_eviction_reason(facts, instance))
     evicted.pop("", None)
     for reason, instances in evicted.items():
+        if facts.launching and instances[0].cause == Cause.EVICTED:
+            yield AllowQueueing(reason)
         waiting = grouped(
             instances, lambda instance: instance.bound_to_machine and instance.key not in on_trial
         )
@@ -35,7 +39,8 @@ def _find_eviction_reason(facts: Facts, instance: Instance) -> str:
     if instance.phase is Phase.ENDED:
         # Other work may take the capacity between a provider's bid and the start.
         lost_its_turn = instance.evicted and instance.cause == Cause.REFUSED
-        if lost_its_turn or instance.cause == Cause.EVICTED:
+        paused_there = instance.cause == Cause.EVICTED and instance.status is AllocationStatus.TERMINATED
+        if lost_its_turn or paused_there:
             return instance.detail or wording.reclaimed(instance.machine)
         # Before its first run, it has no files that would keep it from another machine.
         has_run = instance.attempt > 1 or not facts.launching
@@ -44,6 +49,13 @@ def _find_eviction_reason(facts: Facts, instance: Instance) -> str:
     if instance.can_pause and instance.machine.reclaimed and not facts.launching:
         return wording.reclaimed(instance.machine)
     return ""
+
+
+def choose_news(paused: Instance) -> News | None:
+    """Return the news for the owner of a paused instance. One that has waited for this site continues at once."""
+    if paused.interruption is Interruption.SITE_OFFLINE:
+        return None
+    return News.GPU_FAILED if paused.cause == Cause.GPU_FAILED else News.EVICTED
 
 
 def retire_stranded(facts: Facts, now: datetime) -> Iterator[Action]:

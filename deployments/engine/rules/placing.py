@@ -47,6 +47,9 @@ def _describe_unplaced(facts: Facts, nodes: Sequence[str], lines: Sequence[Line]
     if paused := [name for name, instance in facts.returning.items() if instance.node in nodes]:
         why = lines[0]["message"] if lines else "it does not bid"
         return f"{', '.join(paused)} is paused, and waits for its machine: {why}"
+    # Evicted work most likely gets its old machine again, so that machine's reason comes first.
+    evicting = {instance.machine.name for instance in facts.current.values() if instance.interruption}
+    lines = sorted(lines, key=lambda line: line["peer"] not in evicting)
     why = sentence(lines[0]) if lines else "no node bid"
     return f"{', '.join(nodes)} cannot be placed now: {why}"
 
@@ -63,6 +66,8 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
         return ()
     leaving = {one.node for one in facts.in_phase(Phase.RETIRING) if one.current}
     leaving |= {instance.node for instance in facts.paused.values() if instance.live}
+    if facts.move is None:  # a move needs its target first
+        leaving |= {instance.node for instance in facts.due_checkpoints.values() if instance.retired}
     if leaving and facts.launching:
         return ()
     waiting = together.unplaceable(facts, leaving, now)
@@ -161,8 +166,10 @@ def queueing(facts: Facts, unplaced: Unplaced, now: datetime) -> Enqueue | None:
     reason = queued_for(unplaced.lines)
     if unplaced.outage:
         return Enqueue(reason, unplaced.lines, NUMBERS.executor_outage_s)
-    if unplaced.may_wait and facts.queue_wanted:
+    if unplaced.may_wait and (facts.queue_wanted or facts.queued):
         return Enqueue(reason, unplaced.lines)
+    if unplaced.eviction_s:
+        return Enqueue(reason, unplaced.lines, unplaced.eviction_s)
     if unplaced.may_wait and earlier_releases.lends_no_room(facts):
         return Enqueue(reason, unplaced.lines, NUMBERS.queue_wait_s)
     return None

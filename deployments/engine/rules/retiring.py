@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from deployments.engine.facts import Facts, Unplaced
-from deployments.engine.plan import Action, Drop, Explain, Retire
+from deployments.engine.plan import Action, AllowQueueing, Drop, Explain, Retire
 from deployments.engine.rules import earlier_releases, turns, wording
 from deployments.engine.rules.groups import given_up, grouped
 from deployments.engine.rules.phases import BESIDE, NEW, Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.events import News
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired
+from deployments.rules.states import AllocationStatus, Desired, Interruption
 from deployments.storage.recovery.rules import lease_over
 
 
@@ -26,7 +26,7 @@ def may_move(one: Instance) -> bool:
         return True
     if not one.site:
         return one.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
-    return one.cause == Cause.LEASE_OVER or (
+    return one.cause in (Cause.LEASE_OVER, Cause.EVICTED) or (
         one.leased and one.cause in (Cause.NODE_LOST, Cause.STOPPED_THERE, Cause.REFUSED)
     )
 
@@ -35,7 +35,7 @@ def displacement(retired: Iterable[Instance]) -> News | None:
     """Return the news for their owner if instances that should run are retired because of their place."""
     for one in retired:
         if one.current and one.desired is Desired.RUN:
-            if one.machine.reclaimed or (one.notice and may_move(one)):
+            if one.machine.reclaimed or one.cause == Cause.EVICTED or (one.notice and may_move(one)):
                 return News.EVICTED
             if may_move(one):
                 return News.GPU_FAILED if one.cause == Cause.GPU_FAILED else News.DISPLACED
@@ -67,6 +67,9 @@ def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
     lost = (_name_lost_place(facts, instance) for instance in launched if may_move(instance))
     who = ", ".join(dict.fromkeys(lost))
     if launched and (why := f"{who} was lost before all of it ran" if who else facts.stalled):
+        if evictions := [instance.detail for instance in launched if instance.cause == Cause.EVICTED]:
+            why = evictions[0]
+            yield AllowQueueing(why)
         yield Explain(f"asking for bids again: {why}")
         yield from given_up(why, launched)
 
@@ -81,7 +84,7 @@ def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
     if not facts.launching:
         guests = (one for one in facts.active if one.machine.reclaimed and one.phase is not Phase.HELD)
         for machine, there in grouped(guests, lambda one: one.machine).items():
-            yield Retire(wording.reclaimed(machine), there)
+            yield Retire(wording.reclaimed(machine), there, Interruption.EVICTED)
 
 
 def displaced(facts: Facts, now: datetime) -> Iterator[Action]:

@@ -74,7 +74,7 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
         preparing = one.phase is Phase.STANDING_BY and not facts.prepared(one)
         preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
-        preparing |= one.node in facts.recoveries
+        preparing |= one.node in facts.recoveries or one.name in facts.due_checkpoints
         # A paused container goes only for a successor that has got its image.
         preparing |= one.name in facts.paused and not facts.prepared(one)
         if one.key not in due or preparing or awaited_afar(facts, one) or turns.in_way(facts, one):

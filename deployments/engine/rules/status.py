@@ -12,6 +12,7 @@ from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.phases import WAITING, Phase
 from deployments.engine.rules.starting import committing
 from deployments.remote.rules.leases import USUAL
+from deployments.remote.rules.offline import describe_wait
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
@@ -27,6 +28,7 @@ class Standing:
     reason: str | None = None
     reasons: tuple[Line, ...] | None = None
     started: bool = False  # everything has started, so the deadline is met
+    waits_for_machine: bool = False
 
 
 def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
@@ -40,6 +42,7 @@ def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
         reason=facts.reason if new.reason is None else new.reason,
         reasons=facts.reasons if new.reasons is None else new.reasons,
         running_at=facts.running_at or (now if new.started else None),
+        waits_for_machine=new.waits_for_machine,
         ended=new.status in TERMINAL,
     )
     if new.status is not facts.status:
@@ -91,8 +94,11 @@ def _placing(facts: Facts) -> Standing | None:
     if not facts.launching or any(one.active or facts.job is None for one in earlier):
         nodes = dict.fromkeys((*facts.nodes_of(facts.missing), *(one.node for one in held)))
         if facts.returning:
-            return Standing(Status.UPDATING, f"paused: {names_of(facts.returning.values())}")
-        return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
+            news = f"paused: {names_of(facts.returning.values())}"
+            return Standing(Status.UPDATING, news, waits_for_machine=not facts.live)
+        waits = not facts.live and any(instance.interruption for instance in facts.current.values())
+        news = f"placing {', '.join(nodes)} again"
+        return Standing(Status.UPDATING, news, _describe_due_checkpoint(facts), waits_for_machine=waits)
     if facts.status is Status.PROVISIONING and not facts.missing:
         return None  # its instances have stood by, so it does not go back to Committing
     won = facts.bidding.machines.values() if isinstance(facts.bidding, Won) else ()
@@ -101,13 +107,35 @@ def _placing(facts: Facts) -> Standing | None:
             Status.PREPARING, facts.reason or ("waking" if facts.asleep else "asking for bids again")
         )
     machines = {one.name for one in won} or {one.machine.name for one in facts.live}
-    waits = facts.unlinked and f"waiting for the private network: {facts.unlinked}"
-    return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", waits, ())
+    reason = facts.unlinked and f"waiting for the private network: {facts.unlinked}"
+    return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", reason, ())
+
+
+def _describe_due_checkpoint(facts: Facts) -> str | None:
+    for instance in facts.due_checkpoints.values():
+        return f"fetching the results of {instance} from {instance.machine.name}, to continue with them"
+    return None
+
+
+def _add_offline_machines(facts: Facts, standing: Standing, now: datetime) -> Standing:
+    """Return the status with the offline machines for which it waits. What is placed elsewhere waits for none."""
+    if standing.status not in (Status.RUNNING, Status.UPDATING):
+        return standing
+    waits = [
+        describe_wait(instance.machine.name, since, now)
+        for instance in facts.live
+        if (since := facts.find_offline_time(instance))
+        if not (instance.leased or (instance.fenced and instance.machine.lost_at))
+    ]
+    if not waits:
+        return standing
+    reason = "; ".join(filter(None, dict.fromkeys([*waits, standing.reason])))
+    return replace(standing, reason=reason, waits_for_machine=len(waits) == len(facts.live))
 
 
 def _with_standbys(facts: Facts, now: datetime) -> Standing:
     """Return the status once everything has a place. It does not end before its standbys, and says which it lacks."""
-    new = _placed(facts.primaries, now)
+    new = _add_offline_machines(facts.primaries, _placed(facts.primaries, now), now)
     if new.status in TERMINAL and facts.live:
         return Standing(Status.RUNNING if facts.status in TERMINAL else facts.status, "it stands by")
     if new.status is not Status.RUNNING or new.started or not facts.redundant:

@@ -13,7 +13,7 @@ from deployments.engine.rules.retiring import may_move
 from deployments.engine.subjects import Instance
 from deployments.lifecycle.allocation.rules.recovery import group_may_restart, group_pauses
 from deployments.rules.failures import OF_THE_MACHINE, Cause
-from deployments.rules.states import AllocationStatus
+from deployments.rules.states import AllocationStatus, Interruption
 
 
 def after_failure(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -25,6 +25,8 @@ def after_failure(facts: Facts, now: datetime) -> Iterator[Action]:
             continue
         if any(copy.cause == Cause.GPU_FAILED and may_move(copy) for copy in copies):
             continue  # that copy is placed again, and the group follows it
+        if any(_is_evicted(copy) for copy in copies):
+            continue  # so is this one, whose peers fail while it still saves its state
         # Copies that have lost a peer fail, too. A cause of the machine is the real one.
         failed = max(ended, key=lambda one: one.cause in OF_THE_MACHINE)
         spec, failures = facts.version[failed.name].spec, facts.group_failures.get(service, ())
@@ -45,7 +47,9 @@ def follow(facts: Facts, now: datetime) -> Iterator[Action]:
         if any(one.retired for name in absent if (one := facts.current.get(name))):
             rest += _dropped(facts, service)
         if rest:
-            yield Retire(f"its group starts again with {absent[0]}", tuple(rest))
+            evicted = any(_is_evicted(facts.current[name]) for name in absent if name in facts.current)
+            interruption = Interruption.GROUP_EVICTED if evicted else None
+            yield Retire(f"its group starts again with {absent[0]}", tuple(rest), interruption)
 
 
 def incomplete(facts: Facts, free: Mapping[str, Instance]) -> set[str]:
@@ -89,6 +93,11 @@ def _unreplaced(facts: Facts, names: tuple[str, ...]) -> list[Instance]:
     """Return the copies that were told to run, and that no update is about to replace anyway."""
     told = (one for name in names if (one := facts.current.get(name)) and not (one.new or one.retired))
     return [one for one in told if not facts.outdated(one) or one.name in facts.held_back]
+
+
+def _is_evicted(instance: Instance) -> bool:
+    leaves = instance.live or instance.retired or may_move(instance)
+    return leaves and instance.interruption is Interruption.EVICTED
 
 
 def _has_failed(one: Instance) -> bool:

@@ -57,14 +57,16 @@ def _unanswered(facts: Facts, update: Update, now: datetime) -> bool:
     """Say whether a round has failed only because the site that it needs was silent, which may restart just now.
 
     A move that has begun to copy waits for as long as its deadline allows: its copies go on where they were cut off.
-    So does every update for a site that is only late.
+    So does every update for a site that is only late, and for guests that make way.
     """
     if not isinstance(facts.bidding, Unplaced):
         return False
     checks = {one["check"] for one in facts.bidding.lines}
     copying = update.move is not None and update.move.copied_at is not None and not update.back
     patient = copying or now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
-    return bool(facts.bidding.late) or (patient and checks - {"peer", "volume"} == {"answer"})
+    return bool(facts.bidding.late or facts.bidding.eviction_s) or (
+        patient and checks - {"peer", "volume"} == {"answer"}
+    )
 
 
 def _judge_move(facts: Facts, update: Update, move: Move) -> OnUpdate | None:
@@ -78,7 +80,7 @@ def _judge_move(facts: Facts, update: Update, move: Move) -> OnUpdate | None:
 
 def _deadline(facts: Facts, update: Update, now: datetime) -> datetime:
     """Return until when the next instance has to be up. Each one that is gives the others time again."""
-    moments = [now if facts.recoveries else update.changed_at]
+    moments = [now if facts.recoveries or facts.due_checkpoints else update.changed_at]
     if (move := update.move) is not None:
         copied = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE)
         waits_for_task = copied and turns.copying(facts)

@@ -20,7 +20,7 @@ MORE_TIME = "give it more time (--deadline)"
 
 def reclaimed(machine: Machine) -> str:
     """Return why guests leave a machine."""
-    return f"{machine.name} is for its owners now"
+    return machine.reclaim_reason or f"{machine.name} is for its owners now"
 
 
 def unwelcome(machine: Machine) -> str:

@@ -9,15 +9,16 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.engine import provider
-from deployments.models import Deployment
+from deployments.models import Deployment, Part
 from deployments.placement.bids.rules.sampling import Wave
 from deployments.placement.bids.services.sampling import request_key
 from deployments.remote import messages
 from deployments.remote.services import jobs
 from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.jobs import job_end
-from deployments.remote.services.leases import lease_at
+from deployments.remote.services.leases import lease_of
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.remote.services.received_requests import SEND_BIDS, request_answer
 from deployments.remote.services.reports import report_answered
@@ -146,7 +147,7 @@ def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobStat
 def ensemble_state(call: Call, request: messages.StateRequest) -> messages.JobState:
     """Return the state of an ensemble's job on this site; the request also confirms that the job is still wanted."""
     deployment, job = jobs.job_of(call.invoker, call.ensemble_id, request.epoch)
-    jobs.job_confirmed(job, call.now, request.lease_s)
+    jobs.job_confirmed(job, call.now, request.lease_s, request.budget_s)
     ensemble_grant(call.invoker.did, call.ensemble_id)
     return _state(deployment)
 
@@ -157,8 +158,11 @@ def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
     if request.ensemble_id != call.ensemble_id:
         raise Refusal("invalid_request", "EnsembleID is not the ensemble of the path", status=400)
     why = job_reported(call.invoker.did, request, call.now)
-    lease_s = None if why else lease_at(call.invoker.did, request.ensemble_id, request.epoch)
-    return messages.Wanted(wanted=not why, why=why, lease_s=lease_s)
+    parts = Part.objects.filter(site=call.invoker.did, deployment=request.ensemble_id, epoch=request.epoch)
+    if why or (part := parts.first()) is None:
+        return messages.Wanted(wanted=not why, why=why)
+    budget_s = compute_budget_share_s(part, call.now)
+    return messages.Wanted(wanted=True, lease_s=lease_of(part).seconds, budget_s=budget_s)
 
 
 def _state(deployment: Deployment) -> messages.JobState:

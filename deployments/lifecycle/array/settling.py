@@ -16,6 +16,7 @@ from deployments.rules.states import TASK_UNDER_WAY, TaskState
 from deployments.services.stop import stop_ask
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import Node, Peer
+from node.workers.selectors import find_silence_start
 
 # Says whether the log or the results of an ended allocation are still on their way to this node.
 Awaited = Callable[[Allocation], bool]
@@ -92,7 +93,9 @@ def _silent(node: Node, now: datetime) -> bool:
     peer = Peer.objects.filter(did=node.site).first()
     if peer is None or peer.blocked_at is not None:
         return True
-    return peer.state == "unreachable" and (peer.last_seen_at or peer.since) < _long_ago(now)
+    return peer.state == "unreachable" and find_silence_start(peer.last_seen_at or peer.since) < _long_ago(
+        now
+    )
 
 
 def _follow(

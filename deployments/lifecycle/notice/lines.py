@@ -202,8 +202,18 @@ def _move(line: DeploymentEvent) -> Told | None:
         ends = f"{datetime.fromisoformat(until):%Y-%m-%d %H:%M %Z}"
         text = f"The owners of {line.data['node']} take it back at {ends}. Save your work until then."
     else:
-        text = "The owners of its machine take that back. It goes on where there is room."
+        text = f"The owners of its machine take that back. {_describe_restart(deployment)}"
     return Told(Kind.MUST_MOVE, deployment.pk, "has to move", text)
+
+
+def _describe_restart(deployment: Deployment) -> str:
+    if any(wanted.resumes_from_results for wanted in wanted_in(deployment.version_id).values()):
+        providers = deployment.parts.filter(offline_limit_s=None)
+        if not providers.exists():  # those of releases before 0.5 report no eviction
+            return (
+                "It starts again where there is capacity, with its volumes and the results that it has left."
+            )
+    return "It starts again where there is capacity, and keeps only its volumes."
 
 
 def _limit(line: DeploymentEvent) -> Told | None:

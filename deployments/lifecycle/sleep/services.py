@@ -18,6 +18,7 @@ from deployments.access.sharing.teams import require_start_permission
 from deployments.engine.advance import advance_without_bids, locked
 from deployments.engine.update.course import want_copies
 from deployments.engine.wishes import deployment_start
+from deployments.lifecycle.nodes.selectors import build_offline_refusal, find_offline_sleeper
 from deployments.lifecycle.run.rules import RUN_OF
 from deployments.lifecycle.sleep import rules
 from deployments.lifecycle.sleep.rules import Activity, Step
@@ -140,6 +141,7 @@ def deployment_wake(deployment_id: str, by: str) -> None:
         deployment = locked(deployment_id)
         if deployment is None or not deployment.sleeping or deployment.completed_at is None:
             return
+        _require_online_machines(deployment)
         if deployment.failure and now < deployment.completed_at + timedelta(seconds=NUMBERS.wake_again_s):
             raise _not_woken(deployment.failure)
         try:
@@ -161,6 +163,11 @@ def deployment_wake(deployment_id: str, by: str) -> None:
     mended(Kind.FAILED, key=key)
 
 
+def _require_online_machines(deployment: Deployment) -> None:
+    if sleeper := find_offline_sleeper(deployment):
+        raise build_offline_refusal(f"{deployment.name} is {sleeper.describe()}")
+
+
 def _not_woken(why: str) -> Refusal:
     return Refusal("not_woken", f"it sleeps, and cannot wake: {why}", status=409)
 
@@ -169,6 +176,8 @@ def demand_awake(deployment: Deployment, by: str) -> None:
     """Wake a sleeping deployment, and raise the Refusal `waking` until it runs."""
     if deployment.sleeping:
         deployment_wake(deployment.pk, by)
+    elif deployment.asleep_at and not deployment.site:
+        _require_online_machines(deployment)
     if deployment.sleeping or is_waking(deployment):
         text = f"{deployment.name} wakes up: {progress_of(deployment.pk)}"
         raise Refusal(WAKING, text, status=409, hint="ask again in a moment")

@@ -132,6 +132,7 @@ def _begin(request: HttpRequest) -> HttpResponse:
                 "status",
                 "desired",
                 "asleep_at",
+                "waits_for_machine",
                 "off_hours_at",
                 "machines",
                 "team",

@@ -18,7 +18,10 @@ class PlannedPorts(TypedDict):
 
 
 class PlannedPlace(TypedDict):
-    """The machine of the ensemble node `subject`. `site` is empty for this one, and `terms` make the `cost`."""
+    """The machine of the ensemble node `subject`. `site` is empty for this one, and `terms` make the `cost`.
+
+    `conditions` says when the owner of another site's machine interrupts the work.
+    """
 
     subject: str
     peer: str
@@ -32,6 +35,7 @@ class PlannedPlace(TypedDict):
     why: Reason
     allocations: list[str]
     datasets: list[str]
+    conditions: list[str]
     resources: ResourcesView
     ports: PlannedPorts
 

@@ -26,7 +26,7 @@ from deployments.lifecycle.rights.rules import feels_rights
 from deployments.lifecycle.rights.services import rights_on, tight_warnings
 from deployments.models import Deployment
 from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.rules.signed import Answer, answer_read
+from deployments.placement.bids.rules.signed import Answer, Terms, answer_read
 from deployments.placement.bids.services import bidding
 from deployments.placement.bids.services.alternatives import alternatives
 from deployments.placement.bids.services.bid_terms import Bidder, hosts_of
@@ -60,6 +60,7 @@ from deployments.placement.services.choice import (
     with_names,
 )
 from deployments.placement.services.edges import links_between
+from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.rules.machines import apart_warnings, can_connect, concluded
 from deployments.rules.names import name_of
 from deployments.rules.reasons import Line, complete, line
@@ -79,7 +80,7 @@ from node.machine.rules.resources import sum_of
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead, ledger
 from node.models import Node, Peer
-from node.pages.rules.formats import count
+from node.pages.rules.formats import count, span
 from node.peers.selectors.names import SiteNames
 from node.peers.services.remote_nodes import node_name, peer_keys
 from node.peers.services.sending import ask, of_peer
@@ -471,6 +472,7 @@ class _Placed:
         self._priced, self._weights = priced, weights_for(config.weights)
         self._config, self._nodes = config, nodes
         self._prices = {(item.ensemble_node, str(item.node.pk)): price_offered(item) for item in priced}
+        self._terms = {(item.ensemble_node, str(item.node.pk)): item.terms for item in priced}
         self._offers = {(offer.ensemble_node, offer.provider): offer for offer in offers}
         self._whys = {(why.offer.ensemble_node, why.offer.provider): why.reason.document() for why in whys}
         self._named = {key: node.name for key, node in nodes.items()}
@@ -500,6 +502,7 @@ class _Placed:
             ),
             "allocations": list(spec.allocations),
             "datasets": self._travel.sentences(name, node.pk, node.name),
+            "conditions": _describe_conditions(node, spec, self._terms[name, key]),
             "resources": bidding.needed_by_node(spec, self._config).view(),
             "ports": {
                 "static": [port.public for port in spec.ports if port.public],
@@ -517,6 +520,16 @@ class _Placed:
             (item.ensemble_node, str(item.node.pk)): row
             for item, row in zip(self._priced, found, strict=True)
         }
+
+
+def _describe_conditions(node: Node, spec: NodeSpec, terms: Terms) -> list[str]:
+    conditions = []
+    if node.site and not spec.redeploys:
+        limit = span(resolve_offline_limit_s(terms.offline_limit_s))
+        conditions.append(f"{node.name} keeps it running for up to {limit} while your site is offline")
+    if node.site and terms.interruptible:
+        conditions.append(f"{node.name} is interruptible: guests leave a GPU when its owner uses it")
+    return conditions
 
 
 def _need(name: str, item: str, config: Ensemble) -> PlannedNeed:

@@ -94,6 +94,7 @@ def _machine(name: str, answer: Answer) -> PoolMachine:
         machine.centicores_free = answer.terms.free.get("cpu_centicores")
         machine.memory_free_bytes = answer.terms.free.get("ram_bytes")
         machine.gpus = [PoolGpus(**kind._asdict()) for kind in answer.terms.gpus]
+        machine.interruptible = answer.terms.interruptible
         machine.price = _price(answer.terms)
     return machine
 

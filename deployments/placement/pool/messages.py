@@ -34,6 +34,9 @@ class PoolMachine(Message):
     why: str = Field("", alias="Why", description="Why it takes no work now.")
     away_since: datetime | None = Field(None, alias="AwaySince", description="Since when its worker is away.")
     is_host: bool = Field(False, alias="IsHost", description="It runs this site.")
+    interruptible: bool = Field(
+        False, alias="Interruptible", description="Guests leave a GPU that its owner uses."
+    )
     location: str = Field("", alias="Location")
     centicores_free: int | None = Field(None, alias="CenticoresFree")
     centicores: int | None = Field(None, alias="Centicores")

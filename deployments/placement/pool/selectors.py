@@ -18,6 +18,7 @@ from deployments.placement.pool.messages import (
     PoolSite,
     PoolTotals,
 )
+from node.capability.rules.preferences import is_interruptible
 from node.hosts.rules.lease import own_term
 from node.hosts.selectors import leader_node
 from node.machine.rules.gpu_state import find_gpu_states
@@ -61,6 +62,7 @@ def _own(node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, i
         state=node_state(node, now),
         away_since=away_since(node, now),
         is_host=is_host,
+        interruptible=is_interruptible(node.preferences),
     )
     if hasattr(node, "onboarding"):
         offered, held = amount_of(node.onboarding, node), account_of(node.reservations.all(), now).held()

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
+from capabilities.rules.refusal import Refusal
 from deployments.remote.lending.messages import LendingPauseRequest, LendingResponse
 from deployments.remote.lending.selectors import lending_of
-from deployments.remote.lending.services import lending_pause
+from deployments.remote.lending.services import pause_lending, resume_lending
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
 from node.actors.rules.phrases import Either
+from node.selectors import node_named
 
 STATUS = "/dms/node/onboarding/lending/status"
 PAUSE = "/dms/node/onboarding/lending/pause"
@@ -27,6 +31,15 @@ def lending_status(call: Call, request: Empty) -> LendingResponse:
     audit=Either("Pause", True, "pause lending", "resume lending"),
 )
 def lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
-    """Take no new work from other sites, or take it again. What runs goes on, and own people are not affected."""
-    lending_pause(call.invoker, paused=request.pause)
+    """Take no new work from other sites, or take it again. Work of this site's own people is not affected."""
+    node = node_named(request.node) if request.node else None
+    if request.pause:
+        until = call.now + timedelta(seconds=request.for_s) if request.for_s else None
+        pause_lending(call.invoker, call.now, node=node, until=until, evicts=request.now)
+    elif request.now or request.for_s:
+        raise Refusal(
+            "invalid_request", "Now and ForSeconds describe a pause", hint="leave them out to resume"
+        )
+    else:
+        resume_lending(call.invoker, call.now, node=node)
     return lending_of(call.invoker)

@@ -9,6 +9,8 @@ from pydantic import Field
 from node.actors.rules.message import Message
 from node.machine.rules.resources import Resources
 
+PAUSE_MAX_S = 366 * 86_400
+
 
 class Amount(Message):
     """Cores, memory, disk and GPUs."""
@@ -36,6 +38,12 @@ class LentMachine(Message):
     name: str = Field(alias="Name")
     price: str = Field(alias="Price", description="Its rates for an hour, in words; empty without a price.")
     draining: bool = Field(alias="Draining")
+    interruptible: bool = Field(
+        False, alias="Interruptible", description="Guests leave a GPU that its owner uses."
+    )
+    pause: str = Field(
+        "", alias="Pause", description="The reason that guests get while it is closed to them."
+    )
     offered: Amount = Field(alias="Offered")
     lent: Amount = Field(alias="Lent", description="The part that the work of other sites holds.")
     own: Amount = Field(alias="Own", description="The part that the work of this site's people holds.")
@@ -57,20 +65,40 @@ class LentWork(Message):
     since: datetime = Field(alias="Since")
 
 
+class SleepingWork(Message):
+    """Work of another site that sleeps or is paused on one machine, and keeps its files there."""
+
+    id: str = Field(alias="ID", description="The id of the deployment.")
+    name: str = Field(alias="Name")
+    site: str = Field(alias="Site")
+    machine: str = Field(alias="Machine")
+    disk_bytes: int = Field(alias="DiskBytes", description="In its containers and volumes.")
+
+
 class LendingResponse(Message):
     """The state of lending, the sites that borrow, and their work."""
 
     paused: bool = Field(alias="Paused")
     paused_by: str | None = Field(None, alias="PausedBy")
     paused_at: datetime | None = Field(None, alias="PausedAt")
+    paused_until: datetime | None = Field(None, alias="PausedUntil")
+    taken_back: bool = Field(
+        False, alias="TakenBack", description="The pause has evicted the running guests."
+    )
     sites: list[str] = Field(
         alias="Sites", description="The sites that this one lets run work, or that do so."
     )
     machines: list[LentMachine] = Field(alias="Machines")
     work: list[LentWork] = Field(alias="Work", description="The newest first.")
+    sleeping: list[SleepingWork] = Field(default_factory=list, alias="Sleeping")
 
 
 class LendingPauseRequest(Message):
     """The wish to pause lending, or to resume it."""
 
     pause: bool = Field(True, alias="Pause", description="False resumes it.")
+    now: bool = Field(False, alias="Now", description="Running work of other sites has to leave, too.")
+    for_s: float | None = Field(
+        None, alias="ForSeconds", gt=0, le=PAUSE_MAX_S, description="Default: until resumed."
+    )
+    node: str = Field("", alias="Node", max_length=160, description="One machine, by name or id. Empty: all.")

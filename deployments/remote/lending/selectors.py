@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
+from uuid import UUID
 
 from django.db.models import Sum
 from django.db.models.functions import TruncDate
+from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.token.rules.chains import implies
 from deployments.billing.usage.services import usage_uncounted
-from deployments.models import Allocation, Job, LendingPause, UsageHour
+from deployments.models import Allocation, Deployment, Job, LendingPause, UsageHour
+from deployments.models.deployment import PAUSED
 from deployments.placement.bids.services.rounds import REQUEST
-from deployments.remote.lending.messages import Amount, LendingResponse, LentMachine, LentWork
+from deployments.remote.lending.messages import Amount, LendingResponse, LentMachine, LentWork, SleepingWork
+from deployments.remote.lending.pauses import list_pauses
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
+from node.capability.rules.preferences import is_interruptible
 from node.capability.services import rates_of
 from node.machine.rules.resources import Resources, sum_of
-from node.models import Onboarding, Peer, Reservation
+from node.machine.services.kept import kept_counted
+from node.models import Node, Onboarding, Peer, Reservation
 from node.peers.selectors.agreements import agreements
 from node.peers.selectors.names import SiteNames
 from node.selectors import amount_of
+from node.volume.models import Volume
 
 INSTANCES_SHOWN = 1000
 MS_AN_HOUR = 3_600_000
@@ -30,22 +38,41 @@ PEER = Identity.Kind.PEER
 
 def lending_of(viewer: Identity) -> LendingResponse:
     """Return the state of lending, with the work that the viewer may see."""
-    pause, work, names = LendingPause.objects.order_by("pk").first(), _work(viewer), SiteNames()
-    allowed = [
-        did for did, one in agreements().items() if any(implies(path, REQUEST) for path, _ in one["they"])
-    ]
-    peers = Peer.objects.filter(did__in=allowed, blocked_at=None).values_list("did", flat=True)
+    pauses, work, names = list_pauses(timezone.now()), _work(viewer), SiteNames()
+    machines = _machines(pauses)
+    of_whole_machines = (pause for pause in pauses if not pause.gpu)
+    of_all = (
+        pause for pause in of_whole_machines if all(pause.covers(UUID(machine.id)) for machine in machines)
+    )
+    pause = next(of_all, None)
     return LendingResponse(
         paused=pause is not None,
         paused_by=pause.by if pause else None,
         paused_at=pause.created_at if pause else None,
-        sites=sorted({*map(names.name, peers), *(one.site for one in work)}),
-        machines=_machines(),
+        paused_until=pause.until if pause else None,
+        taken_back=pause is not None and pause.evicts,
+        sites=sorted({*map(names.name, list_borrowing_sites()), *(one.site for one in work)}),
+        machines=machines,
         work=work,
+        sleeping=_list_sleeping_work(viewer),
     )
 
 
-def _machines() -> list[LentMachine]:
+def list_borrowing_sites() -> list[str]:
+    """Return the DIDs of the sites that may run work here."""
+    allowed = [
+        did
+        for did, rights in agreements().items()
+        if any(implies(path, REQUEST) for path, _ in rights["they"])
+    ]
+    return list(Peer.objects.filter(did__in=allowed, blocked_at=None).values_list("did", flat=True))
+
+
+def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
+    return next((pause.describe(node.name, timezone.now()) for pause in pauses if pause.covers(node.pk)), "")
+
+
+def _machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
     held: dict[tuple[object, bool], list[Resources]] = defaultdict(list)
     for line in Reservation.objects.select_related("owner"):
         held[line.node_id, line.owner.kind == PEER].append(amount_of(line))
@@ -55,6 +82,8 @@ def _machines() -> list[LentMachine]:
             name=row.node.name,
             price=rates.words if (rates := rates_of(row.node)) else "",
             draining=row.node.draining_at is not None,
+            interruptible=is_interruptible(row.node.preferences),
+            pause=_describe_pause(pauses, row.node),
             offered=Amount.of(amount_of(row)),
             lent=Amount.of(sum_of(held[row.node_id, True])),
             own=Amount.of(sum_of(held[row.node_id, False])),
@@ -86,6 +115,33 @@ def _work(viewer: Identity) -> list[LentWork]:
         )
         for first, *others in parts.values()
     ]
+
+
+def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
+    guests = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
+    paused = guests.filter(
+        deployment__in=Deployment.objects.filter(PAUSED), status__in=states.ALLOCATION_TERMINAL
+    )
+    rows = list(paused.select_related("deployment", "owner", "node").defer("spec")[:INSTANCES_SHOWN])
+    keys = {row.pk for row in rows}
+    disk_bytes = Counter(
+        dict(kept_counted().filter(allocation_id__in=keys).values_list("allocation_id", "size_bytes"))
+    )
+    for key, size in Volume.objects.filter(last_allocation__in=keys).values_list(
+        "last_allocation", "used_bytes"
+    ):
+        disk_bytes[key] += size
+    work: dict[tuple[str, UUID], SleepingWork] = {}
+    for row in rows:
+        entry = SleepingWork(
+            id=row.deployment_id,
+            name=row.deployment.name,
+            site=str(row.owner),
+            machine=row.node.name,
+            disk_bytes=0,
+        )
+        work.setdefault((row.deployment_id, row.node_id), entry).disk_bytes += disk_bytes[row.pk]
+    return list(work.values())
 
 
 def core_hours_given(now: datetime, days: int) -> tuple[dict[date, float], dict[str, float]]:

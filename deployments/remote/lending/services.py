@@ -1,28 +1,76 @@
-"""Begins and ends the pause of lending. The preferences for bids make the nodes follow it."""
+"""Begins and ends the pauses of lending. Bids and the engine follow them."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime, timedelta
 
 from django.db import transaction
 
 from capabilities.models import Identity
-from deployments.models import LendingPause
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation, LendingPause
+from deployments.remote.lending.pauses import find_evictions, list_pauses
+from deployments.services.stop import ADVANCE
 from node.machine.services.hardware import node_event
 from node.machine.signals import freed
 from node.models import Node
-from node.pages.live import changed
+from node.pages.rules.local_time import format_local_time
+from node.wake import wake
 
 
-def lending_pause(by: Identity, *, paused: bool) -> None:
-    """Let the machines of this site take no new work from other sites, or take it again."""
-    with transaction.atomic():
-        if LendingPause.objects.exists() == paused:
-            return
-        if paused:
-            LendingPause.objects.create(by=str(by)[:160])
-        else:
-            LendingPause.objects.all().delete()
-        for node in Node.objects.all():
-            node_event(node, "lending", f"{by} has {'paused' if paused else 'resumed'} lending", actor=by.did)
-            changed(f"node.{node.pk}")
-            if not paused:
-                freed.send(sender=None, node_id=node.pk)
+@transaction.atomic
+def pause_lending(
+    by: Identity,
+    now: datetime,
+    *,
+    node: Node | None = None,
+    until: datetime | None = None,
+    evicts: bool = False,
+) -> None:
+    """Close a machine, or all of this site, to new work of other sites. With `evicts`, running work leaves, too."""
+    earlier = LendingPause.objects.filter(node=node, gpu="")
+    if earlier.filter(until=until, evicts=evicts).exists():
+        return
+    # A pause of all machines takes the place of their own ones.
+    (earlier if node else LendingPause.objects.filter(gpu="")).delete()
+    LendingPause.objects.create(by=str(by)[:160], node=node, until=until, evicts=evicts)
+    action = "taken the machine back" if evicts else "paused lending"
+    end = f" until {format_local_time(until, now)}" if until else ""
+    for machine in [node] if node else Node.objects.all():
+        node_event(machine, "lending", f"{by} has {action}{end}", actor=by.did)
+    _wake_evicted(now)
+
+
+@transaction.atomic
+def resume_lending(by: Identity, now: datetime, *, node: Node | None = None) -> None:
+    """End the pauses of a machine, or all. Raise Refusal if the machine would stay closed."""
+    pauses = [pause for pause in list_pauses(now) if node is None or pause.covers(node.pk)]
+    if node is not None and Node.objects.count() > 1 and any(pause.node_id is None for pause in pauses):
+        detail = f"lending is paused for all machines, not only for {node.name}"
+        raise Refusal("invalid_request", detail, hint="resume it without naming a machine")
+    LendingPause.objects.filter(pk__in=[pause.pk for pause in pauses]).delete()
+    for machine in Node.objects.all():
+        if any(pause.covers(machine.pk) for pause in pauses):
+            node_event(machine, "lending", f"{by} has resumed lending", actor=by.did)
+            freed.send(sender=None, node_id=machine.pk)
+
+
+@transaction.atomic
+def reclaim_gpus(node: Node, gpu_keys: Iterable[str], now: datetime) -> None:
+    """Evict the guests of cards that their owner needs. Each call starts the quiet time anew."""
+    until = now + timedelta(seconds=NUMBERS.gpu_reclaim_quiet_s)
+    for key in sorted(gpu_keys):
+        earlier = LendingPause.objects.filter(node=node, gpu=key)
+        if not earlier.filter(until__gt=now).update(until=until):
+            earlier.delete()
+            LendingPause.objects.create(node=node, gpu=key, until=until, evicts=True)
+            node_event(node, "lending", "its owner uses a GPU, so guests leave that card")
+            _wake_evicted(now)
+
+
+def _wake_evicted(now: datetime) -> None:
+    instances = Allocation.objects.filter(node__in=Node.objects.all())
+    if keys := {instance.deployment_id for instance, _ in find_evictions(instances, now)}:
+        wake(ADVANCE, *sorted(keys), queue="orchestrator")

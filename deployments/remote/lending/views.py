@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import date
 
 from django.contrib import messages
@@ -13,15 +14,20 @@ from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
+from capabilities.models import Identity
 from deployments.billing.cost.rules.amounts import Sum, in_words
 from deployments.billing.cost.rules.spans import month_of, second
 from deployments.billing.cost.selectors import accounts
 from deployments.billing.usage import charts
+from deployments.models import LendingPause
 from deployments.remote.lending import rules
 from deployments.remote.lending.behaviors import PAUSE, STATUS
 from deployments.remote.lending.messages import LentMachine
-from deployments.remote.lending.selectors import core_hours_given, lending_of
+from deployments.remote.lending.pauses import list_pauses
+from deployments.remote.lending.selectors import core_hours_given, lending_of, list_borrowing_sites
+from node.actors import invocation
 from node.firewall.selectors import standings
+from node.models import Node, Reservation
 from node.pages.requests import demand, invoke, refusals_told
 from node.pages.rules.columns import Course, day_label
 from node.pages.rules.formats import in_unit
@@ -39,7 +45,7 @@ def lending(request: HttpRequest) -> HttpResponse:
     if request.method == "POST":
         with refusals_told(request):
             _act(request)
-        return redirect("lending")
+        return redirect("overview" if request.POST.get("from") == "home" else "lending")
     now = lending_of(identity_of(request))
     by_day, by_site = core_hours_given(timezone.now(), DAYS)
     context = {
@@ -47,6 +53,7 @@ def lending(request: HttpRequest) -> HttpResponse:
         "host": host_node(),
         "firewalls": standings() if now.sites or now.work else (),
         "machines": [(one, _portions(one)) for one in now.machines],
+        "lends": any(not (machine.draining or machine.pause) for machine in now.machines),
         "prices": sorted({one.price for one in now.machines}),
         "days": DAYS,
         "given": in_unit(sum(by_day.values())),
@@ -63,10 +70,33 @@ def _act(request: HttpRequest) -> None:
     if key := request.POST.get("stop"):
         invoke(request, SHUTDOWN, {"ID": key})
         messages.info(request, "It is being stopped, and its site is told.")
-    elif wish := request.POST.get("pause"):
-        invoke(request, PAUSE, {"Pause": wish == "1"})
-        if wish != "1":  # the page itself says that lending is paused
+    elif choice := request.POST.get("pause"):
+        pauses = choice != "0"
+        scope = {"Node": request.POST.get("node", ""), "ForSeconds": request.POST.get("for") or None}
+        invoke(request, PAUSE, {"Pause": pauses, "Now": choice == "now", **scope})
+        if not pauses:  # the page itself says that lending is paused
             messages.success(request, "Your machines take work from other sites again.")
+
+
+@dataclass(frozen=True, slots=True)
+class LendingBanner:
+    """The banner on Home about lending this machine."""
+
+    pause: LendingPause | None
+    guests: int
+
+
+def build_lending_banner(identity: Identity, node: Node) -> LendingBanner | None:
+    """Return the banner for Home; None if the machine is not lent, or if the person may not take it back."""
+    if not invocation.may(identity, PAUSE):
+        return None
+    pause = next((pause for pause in list_pauses(timezone.now()) if pause.covers(node.pk)), None)
+    lines = Reservation.objects.filter(node=node, owner__kind=Identity.Kind.PEER)
+    guests = lines.values("deployment_id").distinct().count()
+    is_offered = hasattr(node, "onboarding") and node.draining_at is None
+    if pause or guests or (is_offered and list_borrowing_sites()):
+        return LendingBanner(pause, guests)
+    return None
 
 
 def _earned(request: HttpRequest) -> list[str]:

@@ -7,7 +7,14 @@ from datetime import datetime
 
 from deployments.remote.rules.reports import InstanceReport, Observed
 from deployments.rules.failures import Cause
-from deployments.rules.states import SHUTTING_DOWN, UNWANTED, AllocationStatus, Desired, HealthState
+from deployments.rules.states import (
+    SHUTTING_DOWN,
+    UNWANTED,
+    AllocationStatus,
+    Desired,
+    HealthState,
+    Interruption,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,6 +29,7 @@ class Known:
     reason: str
     up_at: datetime | None = None
     can_pause: bool = False  # it serves without a lease, and is bound to its machine
+    may_run_again: bool = True  # False for a task without retries left
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +64,14 @@ def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -
         return replace(observed, status=known.status, reason=known.reason, ended_at=None)
     why = one.given_back or job.reason or observed.detail or "stopped by its provider"
     why = why.replace("\x00", "")[:4000]
+    if one.interruption is Interruption.SITE_OFFLINE and not known.may_run_again:
+        return replace(observed, status=AllocationStatus.FAILED, reason=Cause.SITE_OFFLINE, detail=why)
     # A provider that gives a whole job back only stops its instances, and so keeps their containers.
     kept = one.paused or (job.lease_over and not one.given_back and one.round is not None)
     if kept and known.can_pause:
         return replace(observed, status=AllocationStatus.TERMINATED, reason=Cause.EVICTED, detail=why)
+    if one.interruption is Interruption.EVICTED:
+        return replace(observed, status=AllocationStatus.FAILED, reason=Cause.EVICTED, detail=why)
     cause = Cause.LEASE_OVER if one.given_back or job.lease_over else Cause.STOPPED_THERE
     return replace(observed, status=AllocationStatus.FAILED, reason=cause, detail=why)
 

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Final, TypedDict
 
 from deployments.rules.events import TEXT_MAX
-from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
+from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
 
 LONGEST: Final = {
     "reason": 40,
@@ -97,6 +97,8 @@ class InstanceDocument(TypedDict, total=False):
     round: int
     wanted: bool
     given_back: str
+    paused: bool
+    interruption: str
     ports: list[int]
     host: str
     in_way: list[str]
@@ -115,6 +117,7 @@ class InstanceReport:
     wanted: bool = False  # the provider has no wish to stop it
     given_back: str = ""  # why the provider has retired or paused it
     paused: bool = False  # it may start again in its container
+    interruption: Interruption | None = None
     ports: tuple[int, ...] = ()
     host: str = ""
     in_way: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
@@ -162,6 +165,7 @@ class InstanceReport:
             wanted=body.get("wanted") is True,
             given_back=text("given_back"),
             paused=body.get("paused") is True,
+            interruption=next((kind for kind in Interruption if kind == body.get("interruption")), None),
             ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
             host=text("host")[:255],
             in_way=tuple(one for one in in_way if isinstance(one, str)) if isinstance(in_way, list) else (),
@@ -185,6 +189,8 @@ class InstanceReport:
             }
         if self.paused:
             body["paused"] = True
+        if self.interruption:
+            body["interruption"] = self.interruption.value
         return body
 
 

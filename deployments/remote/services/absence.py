@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.models import Part
 from deployments.remote.messages import StateRequest
 from deployments.remote.services.leases import lease_of
@@ -52,7 +53,8 @@ def _leased() -> Iterator[Part]:
 
 def _extended(part: Part) -> tuple[Part, bool]:
     peer = Peer.objects.filter(did=part.site).first()
-    question = StateRequest(epoch=part.epoch, lease_s=lease_of(part).seconds).wire()
+    budget_s = compute_budget_share_s(part, timezone.now())
+    question = StateRequest(epoch=part.epoch, lease_s=lease_of(part).seconds, budget_s=budget_s).wire()
     try:
         if peer is None:
             return part, False

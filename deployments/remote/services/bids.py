@@ -14,8 +14,8 @@ from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.bidding import offers
 from deployments.placement.bids.services.locks import bid_unlock
 from deployments.placement.bids.services.predecessors import claimant_of
-from deployments.placement.bids.services.preferences import PAUSED, is_paused_for
 from deployments.placement.queue.services.queue import ahead_of
+from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import sentence
@@ -48,8 +48,7 @@ def bids_take(
     Raise Refusal `no_bid` (also for a bid that was used), `bid_expired`, `not_as_bid` or `confinement`.
     A pause of lending also withdraws the bids that were made before it.
     """
-    if is_paused_for(invoker):
-        raise Refusal("declined", PAUSED.message, status=409, hint=PAUSED.hint, reasons=(PAUSED,))
+    pauses = list_pauses_for(invoker, now)
     request = BidRequest.objects.filter(
         site=invoker.did, ensemble_id=chosen.ensemble_id, round=chosen.nonce
     ).first()
@@ -59,6 +58,9 @@ def bids_take(
     for node in set(providers.values()):
         # Each node checks only its own part, against what its owner allows.
         part = part_of(ensemble, [name for name, has in providers.items() if has == node])
+        needs_gpu = any(spec.resources.gpus for spec in part.allocations.values())
+        if paused := find_refusal_reason(pauses, node, now, needs_gpu=needs_gpu):
+            raise Refusal("declined", paused.message, status=409, hint=paused.hint, reasons=(paused,))
         refuse_forbidden(part, node, invoker)
         # The firewall may have failed since the bid.
         executors = [(one.executor, f"allocations.{name}.executor") for name, one in part.allocations.items()]

@@ -82,12 +82,16 @@ def instance_of(invoker: Identity, ensemble_id: str, epoch: int, name: str) -> A
     return allocation_of(job_of(invoker, ensemble_id, epoch)[0], name, replaced=True)
 
 
-def job_confirmed(job: Job, now: datetime, lease_s: float | None = None) -> None:
+def job_confirmed(
+    job: Job, now: datetime, lease_s: float | None = None, budget_s: float | None = None
+) -> None:
     """Note that the orchestrator still wants the job, and the lease that its request gives.
 
     A request without a lease does not renew an existing one: its answer may be lost, and then the orchestrator would
     not know of the longer lease. Answers to reports do renew the lease.
     """
+    if budget_s != job.budget_s:
+        Job.objects.filter(pk=job.pk).update(budget_s=budget_s)
     if lease_s is None:
         Job.objects.filter(Q(lease_s=0) | ~Exists(leased_in(job.pk)), pk=job.pk).update(confirmed_at=now)
     else:

@@ -33,9 +33,3 @@ def _seconds() -> float:
     except (OSError, ValueError):
         left = 0.0
     return max(NUMBERS.job_lease_s, left)
-
-
-def lease_at(did: str, ensemble_id: str, epoch: int) -> float | None:
-    """Return the lease of a site's part of an ensemble; None if it has none."""
-    part = Part.objects.filter(site=did, deployment=ensemble_id, epoch=epoch).first()
-    return None if part is None else lease_of(part).seconds

@@ -16,9 +16,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.kept import ASKED
 from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import PAUSED, Allocation, Bid, Deployment, Part
+from deployments.placement.bids.rules.signed import Terms
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.placement.bids.services.rounds import changes_parts
 from deployments.remote.rules.leases import slack_for
+from deployments.remote.rules.offline import merge_offline_limits
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired, PartState
@@ -34,7 +36,7 @@ STEP = "workers.tasks.sites.step"
 WISH = ("epoch", "whole", "state", "generation", "observed_generation", "next_at")
 # The site has ended its job, and knows everything.
 SETTLED = Q(state=PartState.ENDED, observed_generation__gte=F("generation"))
-SILENCE = ("heard_at", "lost_at", "stop_asked_at", "tries", "problem")
+SILENCE = ("heard_at", "lost_at", "left_at", "stop_asked_at", "tries", "problem")
 
 
 def parts_open(
@@ -57,6 +59,9 @@ def parts_open(
         quick = begun["whole"] or any(wanted_in(row.version_id)[row.name].redeploy for row in rows)
         if not quick and (slack := slack_for(bid.created_at - bid.request.created_at)) > part.slack:
             Part.objects.filter(pk=part.pk).update(slack=slack)
+        terms = (Terms.parse(won.bid.get("Terms") or {}) for won in winners.values() if won.node.site == site)
+        limit_s = merge_offline_limits([part.offline_limit_s, *(offer.offline_limit_s for offer in terms)])
+        Part.objects.filter(pk=part.pk).update(offline_limit_s=limit_s)
         there = Allocation.objects.filter(pk__in=[row.pk for row in rows if row.node.site == site])
         there.update(host=str(bid.bid["V1"].get("PubAddress") or "").replace("\x00", "")[:255])
         parts_tell(deployment, [site], Desired.HOLD, now, there)
@@ -74,6 +79,7 @@ def parts_tell(
         state = PartState(part.state)
         if begins(state, desired):
             part.heard_at, part.lost_at, part.stop_asked_at, part.tries, part.problem = now, None, None, 0, {}
+            part.left_at = None
         part.state, part.next_at = state_after_wish(state, desired), now
         part.generation += 1
         part.whole = part.whole and not changes_parts(part.site)

@@ -7,12 +7,15 @@ caller holds the lock of the deployment's row.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from django.db.models import Q, QuerySet
+from django.utils import timezone
 
 from deployments.access.subnet.orchestrator import reports_take
 from deployments.billing.cost.services.mirror import spans_infer, spans_take
+from deployments.lifecycle.allocation.rules.recovery import may_run_again
+from deployments.lifecycle.allocation.services.checkpoints import mark_interrupted
 from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
 from deployments.lifecycle.allocation.services.recovery import group_goes_on
 from deployments.lifecycle.nodes.services.loss import note_node_back, note_node_lost
@@ -29,7 +32,7 @@ from deployments.remote.services.parts import instances_of, part_wake
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import CRASHES, Cause, after_failures, failed
-from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
+from deployments.rules.states import ALLOCATION_TERMINAL, EVICTIONS, Desired, Interruption, PartState
 from deployments.services.timeline import announce, record, retract_start
 from deployments.spec.ensemble.graph import far_dependencies
 from deployments.spec.formats.answers import GivenPort
@@ -43,6 +46,7 @@ Status = Allocation.Status
 # The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
 KEEP_LOG = "workers.tasks.streams.keep_log"
 NOTICES_MAX = 100
+LEAVING = timedelta(seconds=5)
 
 
 def unreconciled(deployment: Deployment) -> None:
@@ -54,7 +58,11 @@ def unreconciled(deployment: Deployment) -> None:
 
 def part_heard(part: Part, now: datetime) -> None:
     """Note that the site of a part is there. If it has something to be told, that is due now."""
-    if part.lost_at is not None:
+    # A site still reports for some moments after it has said that it shuts down.
+    has_returned = part.left_at is not None and now > part.left_at + LEAVING
+    if part.lost_at is not None or has_returned:
+        part.left_at = None
+        unreconciled(part.deployment)
         record(part.deployment, EventKind.RECOVERY, f"{site_name(part.site)} reports again", site=part.site)
         announce(part.deployment)
     waits = part.behind or part.state == PartState.REVERTING
@@ -62,7 +70,7 @@ def part_heard(part: Part, now: datetime) -> None:
         part_wake(part)
     part.heard_at, part.lost_at, part.tries, part.trouble = now, None, 0, ""
     part.next_at = now if waits else lease_of(part).asked_next(now)
-    part.save(update_fields=["heard_at", "lost_at", "tries", "trouble", "next_at"])
+    part.save(update_fields=["heard_at", "lost_at", "left_at", "tries", "trouble", "next_at"])
 
 
 def report_take(part: Part, report: JobState, now: datetime) -> None:
@@ -101,10 +109,13 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
     job = JobReport(report.status, report.reason, report.lease_over)
     for one in report.instances():
         row = rows.pop((one.name, part.epoch if one.round is None else one.round), None)
-        if row and _open_to(part, row, one) and (observed := believed(_known(part, row), one, job, now)):
+        if row and _open_to(part, row, one) and (observed := believed(_known(part, row, one), one, job, now)):
             _node_reported(row.node, one.node_lost, now)
             before = row.started_at, row.ended_at
             changed |= _taken(part.deployment, row, observed)
+            if one.interruption and not row.interruption:
+                mark_interrupted(part.deployment, [row], one.interruption)
+                changed = True
             if one.round is not None and row.status not in ALLOCATION_TERMINAL:
                 changed |= _ports_taken(row, one, now) | _way_taken(row, one, names)
             started += [row] if row.started_at not in (None, before[0]) else []
@@ -154,7 +165,7 @@ def gone(rows: QuerySet[Allocation], now: datetime) -> None:
     allocations_write_off(rows, Cause.STOPPED_THERE, "its site no longer has it", now)
 
 
-def _known(part: Part, row: Allocation) -> Known:
+def _known(part: Part, row: Allocation, report: InstanceReport) -> Known:
     serves = row.current and row.desired == Desired.RUN and not row.leased
     return Known(
         desired=Desired(row.desired),
@@ -165,7 +176,15 @@ def _known(part: Part, row: Allocation) -> Known:
         reason=row.reason,
         up_at=row.up_at,
         can_pause=serves and wanted_in(row.version_id)[row.name].bound_to_machine,
+        may_run_again=report.interruption is not Interruption.SITE_OFFLINE or _has_retries_left(row, report),
     )
+
+
+def _has_retries_left(row: Allocation, report: InstanceReport) -> bool:
+    evicted = Allocation.objects.filter(
+        deployment=row.deployment_id, name=row.name, interruption__in=EVICTIONS
+    )
+    return may_run_again(wanted_in(row.version_id)[row.name].spec, report.observed.attempt - evicted.count())
 
 
 def _node_reported(node: Node, lost: bool, now: datetime) -> None:
@@ -187,9 +206,8 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
         record(
             deployment, EventKind.NOTICE, f"{row}: {observed.must_leave}", allocation=row, news=News.EVICTED
         )
-    Allocation.objects.filter(pk=row.pk).update(
-        **values, **({"desired_attempt": 0} if observed.ended else {})
-    )
+    ending = {"desired_attempt": 0, "end_reported_at": timezone.now()} if observed.ended else {}
+    Allocation.objects.filter(pk=row.pk).update(**values, **ending)
     for name, value in values.items():
         setattr(row, name, value)
     if row.status != before[0] and observed.ended:
@@ -200,7 +218,8 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
         data = {"status": row.status, "cause": row.reason, "exit_code": row.exit_code}
         # An attempt that is followed by another one is reported as pending, with the cause of its end.
         again = row.status == Status.PENDING and row.reason in CRASHES
-        news = News.CRASH if again or row.status == Status.FAILED else None
+        has_failed = row.status == Status.FAILED and row.reason != Cause.EVICTED
+        news = News.CRASH if again or has_failed else None
         record(deployment, EventKind.ALLOCATION, _sentence(row), allocation=row, actor="", news=news, **data)
     return True
 

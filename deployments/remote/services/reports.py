@@ -15,13 +15,14 @@ from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
 from deployments.access.subnet.provider import reports_of
 from deployments.billing.cost.services.meter import spans_told
+from deployments.lifecycle.nodes.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
 from deployments.remote.services.jobs import job_end, reported
 from deployments.rules import states
-from deployments.rules.states import Desired
+from deployments.rules.states import Desired, Interruption
 
 Status = Allocation.Status
 
@@ -72,10 +73,11 @@ def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
         node=row.ensemble_node,
         round=None if job.whole else row.round,
         observed=observed,
-        node_lost=row.node.lost_at is not None,
+        node_lost=find_offline_time(row.node) is not None,
         wanted=row.desired in states.WANTED,
         given_back=row.desired_why if row.desired == Desired.RETIRE or row.paused else "",
         paused=row.paused,
+        interruption=Interruption(row.interruption) if row.interruption else None,
         ports=tuple(port.public for port in row.bindings),
         host=host,
         in_way=tuple(row.in_way),
@@ -141,6 +143,7 @@ def report_heard(report: Report, answer: Wanted, sent: datetime, now: datetime) 
         # A later message of the orchestrator may have overtaken this answer.
         current = Job.objects.filter(pk=job.pk, epoch=job.epoch, generation=job.generation).update(
             lease_s=F("lease_s") if answer.lease_s is None else answer.lease_s,
+            budget_s=answer.budget_s,
             digest=report.digest,
             sequence=Greatest("sequence", report.state.sequence),
             confirmed_at=sent,

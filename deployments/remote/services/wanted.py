@@ -11,6 +11,7 @@ from datetime import datetime
 
 from capabilities.rules.version import reaches
 from deployments.access.subnet.orchestrator import plan_for
+from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import STOPPING, Allocation, Part
@@ -25,6 +26,7 @@ from deployments.remote.messages import (
     WantedInstance,
 )
 from deployments.remote.rules.leases import Lease
+from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.remote.rules.parts import FORBIDDEN
 from deployments.remote.rules.reports import ATTEMPTS_MAX
 from deployments.remote.rules.wishes import wish_sent
@@ -80,7 +82,9 @@ def message_due(part: Part, now: datetime) -> Due | None:
 
 
 def _state(part: Part, lease: Lease, now: datetime, generation: int | None) -> Due:
-    request = StateRequest(epoch=part.epoch, lease_s=lease.asked(now))
+    request = StateRequest(
+        epoch=part.epoch, lease_s=lease.asked(now), budget_s=compute_budget_share_s(part, now)
+    )
     return Due(f"{ensemble_path(part.deployment_id)}/state", request, generation)
 
 
@@ -97,6 +101,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
             leased=row.leased,
             current=row.current,
             spare=row.spare,
+            checkpoint=row.checkpoint if row.checkpoint and reaches(_release(part), OFFLINE_SINCE) else None,
         )
         for row in rows
     ]

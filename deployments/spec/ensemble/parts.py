@@ -86,6 +86,9 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
     allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
     """
+    if any(spec.fresh_results for spec in ensemble.allocations.values()):  # only the orchestrator reads it
+        specs = {name: replace(spec, fresh_results=False) for name, spec in ensemble.allocations.items()}
+        ensemble = replace(ensemble, allocations=specs)
     if not reaches(version, KEEPING_SINCE):
         specs = {name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
         nodes = {

@@ -69,7 +69,8 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     used = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     used = used.exclude(status__in=states.ALLOCATION_TERMINAL)
     workloads = [Workload.of(params) for params in used.values_list("spec__execution__params", flat=True)]
-    if row is not None and any(request.bundle in one.bundles for one in workloads):
+    is_upload = any(request.bundle in workload.bundles for workload in workloads)
+    if row is not None and (is_upload or used.filter(checkpoint=request.bundle).exists()):
         store = store_with(row.deployment.owner, request.bundle)
     elif row is not None and (nodes := _mounting(used, request.bundle)):
         store = original_for(row.deployment.owner, request.bundle)

@@ -145,7 +145,9 @@ def files_in_use() -> set[str]:
     specs = (spec for work in planned() for spec in work.ensemble.allocations.values())
     later = {one for spec in specs for one in _files(spec.workload)}
     awaited = Wait.objects.filter(Q(deployment__awaits=True) | Q(array__awaits=True)).exclude(bundle="")
-    results = awaited.values_list("bundle", flat=True)
+    results = set(awaited.values_list("bundle", flat=True))
+    resuming = Allocation.objects.filter(deployment__in=deployments, current=True).exclude(checkpoint=None)
+    results.update(filter(None, resuming.values_list("checkpoint", flat=True)))
     return _files_of(versions_in_use(deployments)) | later | retried | earlier | hooked | {*named, *results}
 
 

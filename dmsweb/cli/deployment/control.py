@@ -76,6 +76,10 @@ def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> Non
 
 def _stop(session: Session, deployment: str, wait: bool, timeout: float, grace: float | None = None) -> None:
     answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment, **_graced(grace)})
+    for machine in answer.get("Offline") or ():
+        session.output.log(
+            f"warning: {machine} is offline; the work may still run there until the next contact"
+        )
     end = _await_end(session, deployment, timeout, answer) if wait else None
     said = _ended_words(end) if end else ACTIONS["stop"].done
     told = {name: value for name, value in (end or {}).items() if name in ("Outcome", "Unreached")}

@@ -147,6 +147,10 @@ def _plan_lines(out: Output, answer: answers.PlanResponse) -> None:
         out.table(table(["ensemble node", "on", "site", "cost", "why", "allocations", "ports"], rows))
         for travel in (text for item in answer["placements"] for text in item.get("datasets", ())):
             out.line(travel)
+        for condition in dict.fromkeys(
+            text for item in answer["placements"] for text in item.get("conditions", ())
+        ):
+            out.line(condition)
         # Release 0.1 names no price.
         if price := answer.get("price", {}).get("words"):
             out.line(f"price: {price}")

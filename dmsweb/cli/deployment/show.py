@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 
 def state_word(deployment: answers.Deployment) -> str:
     """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
-    waits = bool(deployment.get("queue_place") or deployment.get("awaits"))
+    waits = bool(
+        deployment.get("queue_place") or deployment.get("awaits") or deployment.get("waits_for_machine")
+    )
     return deployment_word(
         deployment["status"],
         deployment.get("outcome") or "",

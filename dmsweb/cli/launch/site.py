@@ -20,6 +20,7 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.launch.goodbye import announce_shutdown
 from dmsweb.launch import control
 from dmsweb.launch.doctor import backups, examine, firewall, hosts, setups
 from dmsweb.launch.doctor.check import Check, run_checks
@@ -140,12 +141,13 @@ def read_port_variable() -> int | None:
     return int(text) if text else None
 
 
-@verb("down", help="Stop all processes of the site.", here=True)
+@verb("down", help="Stop all processes of the site. Its workloads keep running.", here=True)
 def down(session: Session) -> None:
     """Ask the processes to stop, and wait until they have ended."""
+    goodbye = announce_shutdown(session)
     stopped = control.stop(session.home)
     said = f"the site in {session.home.root} {'is stopped' if stopped else 'was not running'}"
-    session.show({"stopped": stopped}, said)
+    session.show({"stopped": stopped}, "\n".join([said, *goodbye]))
 
 
 @verb("status", help="Show the site's processes and identity, even while it is down.", here=True)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from datetime import datetime, time, timedelta
+from functools import partial
+
 import click
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.common import answers
+from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
+from node.machine.rules.quantities import show_bytes
 from node.pages.rules.formats import cores, gib
 from node.pages.rules.states import word_of
 
@@ -15,36 +20,80 @@ from node.pages.rules.states import word_of
 @verb(
     "lending",
     help="Show what runs on this site's machines for other sites. With pause, take no new work from them until "
-    "resume. What runs keeps running, and the people of this site are not affected.",
+    "resume. With --now, their running work leaves, too. The people of this site are not affected.",
 )
 @click.argument("action", type=click.Choice(["pause", "resume"]), required=False)
-def lending(session: Session, action: str | None) -> None:
+@click.option(
+    "--now", "evict", is_flag=True, help="Take the machine back: guests get SIGTERM, and time to stop."
+)
+@click.option("--for", "duration_s", type=Seconds(1), help="Resume after this time, such as 3h.")
+@click.option("--until", type=click.DateTime(["%H:%M"]), metavar="HH:MM", help="Resume at this time of day.")
+@click.option("--node", default="", metavar="NAME", help="Only this machine; default: all of the site.")
+def lending(
+    session: Session,
+    action: str | None,
+    evict: bool,
+    duration_s: float | None,
+    until: datetime | None,
+    node: str,
+) -> None:
     """Invoke /dms/node/onboarding/lending/status or /dms/node/onboarding/lending/pause."""
-    path, asked = ("pause", {"Pause": action == "pause"}) if action else ("status", {})
-    answer: answers.LendingResponse = session.call(f"/dms/node/onboarding/lending/{path}", asked)
+    if action != "pause" and (evict or duration_s or until):
+        raise click.UsageError("--now, --for and --until go with `lending pause`")
+    if node and not action:
+        raise click.UsageError("--node goes with `lending pause` or `lending resume`")
+    if duration_s and until:
+        raise click.UsageError("give either --for or --until")
+    if until:
+        duration_s = count_seconds_until(until.time(), datetime.now())
+    # Sites of earlier releases refuse fields that they do not know.
+    options = {
+        name: value for name, value in {"Now": evict, "ForSeconds": duration_s, "Node": node}.items() if value
+    }
+    path, request = ("pause", {"Pause": action == "pause", **options}) if action else ("status", {})
+    answer: answers.LendingResponse = session.call(f"/dms/node/onboarding/lending/{path}", request)
+    session.show(answer, partial(_print_lending, answer))
 
-    def people(out: Output) -> None:
-        if answer["Paused"]:
-            out.line(f"{answer['PausedBy']} has paused lending; {DMS} lending resume ends the pause")
-        else:
-            out.line(f"this site lends to {', '.join(answer['Sites']) or 'no other site yet'}")
-        for one in answer["Machines"]:
-            out.line(f"{one['Name']} lends {_size(one['Lent'])} of {_size(one['Offered'])}")
-        rows = [
-            [
-                one["ID"][:8],
-                one["Name"],
-                one["Site"],
-                one["Machine"],
-                word_of(one["Status"]),
-                _size(one["Size"]),
-            ]
-            for one in answer["Work"]
+
+def count_seconds_until(time_of_day: time, now: datetime) -> float:
+    """Return the seconds until the clock next shows a time, also across a change to summer time."""
+    day = now.date() + timedelta(days=time_of_day <= now.time())
+    return datetime.combine(day, time_of_day, now.tzinfo).timestamp() - now.timestamp()
+
+
+def _print_lending(answer: answers.LendingResponse, out: Output) -> None:
+    machines = answer["Machines"]
+    if answer["Paused"]:
+        out.line(f"{answer['PausedBy']} has paused lending; {DMS} lending resume ends the pause")
+    elif not machines or not all(machine["Draining"] for machine in machines):
+        out.line(f"this site lends to {', '.join(answer['Sites']) or 'no other site yet'}")
+    for machine in machines:
+        out.line(_describe_machine(machine))
+    rows = [
+        [
+            work["ID"][:8],
+            work["Name"],
+            work["Site"],
+            work["Machine"],
+            word_of(work["Status"]),
+            _size(work["Size"]),
         ]
-        if rows:
-            out.table(table(["id", "name", "for", "machine", "state", "size"], rows))
+        for work in answer["Work"]
+    ]
+    for guest in answer.get("Sleeping", ()):
+        disk = f"{show_bytes(guest['DiskBytes'])} of disk"
+        rows.append(
+            [guest["ID"][:8], guest["Name"], guest["Site"], guest["Machine"], word_of("sleeping"), disk]
+        )
+    if rows:
+        out.table(table(["id", "name", "for", "machine", "state", "size"], rows))
 
-    session.show(answer, people)
+
+def _describe_machine(machine: answers.LentMachine) -> str:
+    name, lent = machine["Name"], _size(machine["Lent"])
+    if closed := "it is drained" if machine["Draining"] else machine.get("Pause"):
+        return f"{name}: {closed}" + (f"; guests still hold {lent}" if machine["Lent"]["Centicores"] else "")
+    return f"{name} lends {lent} of {_size(machine['Offered'])}"
 
 
 def _size(amount: answers.Amount) -> str:

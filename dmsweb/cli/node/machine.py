@@ -51,13 +51,25 @@ def _size(bytes_: int) -> str:
     help='GPUs: "0,1", parts of them in GiB as "0:4,1:8", or "all"; default: all but integrated graphics.',
 )
 @click.option("--no-gpu", "-N", is_flag=True, help="Offer no GPU.")
+@click.option(
+    "--interruptible/--not-interruptible",
+    default=None,
+    help="You also use this machine: guests leave a GPU when your programs or deployments need it.",
+)
 @on_node
 def onboard(
-    session: Session, cpu: float | None, ram: str | None, disk: str | None, gpus: str, no_gpu: bool, node: str
+    session: Session,
+    cpu: float | None,
+    ram: str | None,
+    disk: str | None,
+    gpus: str,
+    no_gpu: bool,
+    interruptible: bool | None,
+    node: str,
 ) -> None:
     """Invoke /dms/node/onboarding/onboard. What the caller leaves out stays as it is, or has a default."""
-    amounts = {"cpu": cpu, "ram": ram, "disk": disk}
-    given = {name: value for name, value in amounts.items() if value is not None}
+    options = {"cpu": cpu, "ram": ram, "disk": disk, "Interruptible": interruptible}
+    given = {name: value for name, value in options.items() if value is not None}
     request = about(node, {"NoGPU": no_gpu, "GPUs": gpus, **given})
     answer = session.call("/dms/node/onboarding/onboard", request)
     offered = answer["config"]["onboarded_resources"]

@@ -39,7 +39,7 @@ def machines(
 ) -> None:
     out.wide = True  # a price that is cut would mislead
     listed = [(site, one) for site in answer["Sites"] for one in site["Machines"]]
-    notes = [[machine["Why"], *map(_describe_gpus, machine["GPUs"])] for _, machine in listed]
+    notes = [_list_notes(machine) for _, machine in listed]
     out.listing(table(HEADERS, [_cells(*pair) for pair in listed]), notes)
     for site in answer["Sites"]:
         if site["Why"]:
@@ -48,6 +48,13 @@ def machines(
         out.line(f"no lent machine is listed: {answer['OwnOnly']}")
     elif len(answer["Sites"]) == 1 and not any((gpu, no_charge, least, memory)):
         out.line(f"no other site lends to this one; {DMS} invite --pool invites one")
+
+
+def _list_notes(machine: answers.PoolMachine) -> list[str]:
+    notes = [machine["Why"], *map(_describe_gpus, machine["GPUs"])]
+    if machine.get("Interruptible"):
+        notes.append("interruptible: guests leave a GPU when its owner uses it")
+    return notes
 
 
 def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:

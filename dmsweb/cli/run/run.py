@@ -41,8 +41,9 @@ from dmsweb.cli.run.watch import EXIT_OURS, Watch
 DISK = "512MiB"
 OF_ITS_OWN = frozenset(
     {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull", "sleep_after"}
+    | {"stop_timeout", "fresh_results"}
 )
-OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after"})
+OF_A_CONTAINER = frozenset({"workdir", "user", "shm_size", "datasets", "sleep_after", "stop_timeout"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
 ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 
@@ -196,6 +197,12 @@ ROOM_BYTES = 512 << 20  # the default disk beyond the size of an uploaded folder
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
+@click.option(
+    "--stop-timeout",
+    type=Seconds(0),
+    help="The time between SIGTERM and SIGKILL, in which it can save a checkpoint; default: 10s, at most 10m.",
+)
+@click.option("--fresh-results", is_flag=True, help="After an eviction, start without the earlier results.")
 @click.option(
     "--sleep-after",
     type=Seconds(1),

@@ -42,6 +42,7 @@ class Single:
     datasets: Sequence[str] = ()
     shm_size: str | None = None
     sleep_after: float | None = None
+    stop_timeout: float | None = None
     name: str = ""
     pull: str = ""
     stdin: bool = False
@@ -51,6 +52,7 @@ class Single:
     # The digest of the uploaded folder in which the command works, and the paths that come back.
     folder: str = ""
     results: Sequence[str] = ()
+    fresh_results: bool = False
 
     def ensemble(self) -> dict[str, Any]:
         """Return the ensemble. Raises Unclear if a port, volume or variable cannot be read."""
@@ -79,6 +81,8 @@ class Single:
             "user": self.user,
         }
         execution |= {name: value for name, value in further.items() if value}
+        if self.stop_timeout is not None:
+            execution["stop_grace_period"] = f"{self.stop_timeout:g}s"
         if self.environment:
             execution["environment"] = [variable(text) for text in self.environment]
         allocation: dict[str, Any] = {
@@ -89,6 +93,8 @@ class Single:
         }
         if self.results:
             allocation["results"] = list(self.results)
+        if self.fresh_results:
+            allocation["fresh_results"] = True
         if self.volumes:
             allocation["volume"] = [volume(text) for text in self.volumes]
         node: dict[str, Any] = {"allocations": [ALLOCATION]}

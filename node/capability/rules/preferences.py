@@ -12,9 +12,11 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final, TypedDict
 from zoneinfo import ZoneInfo
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
 from node.capability.rules.comparator import weights_read
 from node.capability.rules.money import Money, Unclear
@@ -38,6 +40,10 @@ GPU_SLEEP, GPU_SLEEP_MAX = "gpu_sleep_after", "gpu_sleep_after_max"
 CONTAINER_RIGHTS: Final = "container_rights"
 # The preference with which a node runs work of other sites only under a contract. It has the original's name.
 CONTRACTS: Final = "require_contracts_for_deployment"
+# The preference with which guests leave a GPU whenever the machine's owner uses it.
+INTERRUPTIBLE: Final = "interruptible"
+GUEST_GRACE, OFFLINE_DAYS = "guest_grace", "offline_days"
+GUEST_GRACE_S: Final = 60.0
 DEFAULT, TIGHT = "default", "tight"
 IDLE_MOST_H: Final = 720.0
 _CLOCK = re.compile(r"([01][0-9]|2[0-3]):([0-5][0-9])|24:00")
@@ -74,6 +80,9 @@ class Preferences(TypedDict, total=False):
     require_contracts_for_deployment: bool
     ports_own_site: str
     ports_other_sites: str
+    interruptible: bool
+    guest_grace: float
+    offline_days: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +156,21 @@ def compare(settings: Mapping[str, object], facts: Facts, *, passing: bool = Tru
         if name in settings and (passing or not policy.passing):
             found += policy.judge(settings[name], facts)
     return found
+
+
+def is_interruptible(preferences: Preferences) -> bool:
+    """Say whether guests leave a GPU whenever the machine's owner uses it."""
+    return preferences.get("interruptible", False)
+
+
+def get_guest_grace_s(preferences: Preferences) -> float:
+    """Return the longest time that guests have to stop when the machine is taken back."""
+    return preferences.get("guest_grace", GUEST_GRACE_S)
+
+
+def get_offline_limit_s(preferences: Preferences) -> float:
+    """Return for how long the work of another site continues while that site is offline."""
+    return preferences.get("offline_days", 0) * 86_400 or NUMBERS.job_orphaned_s
 
 
 def _texts(value: Any, what: str) -> list[str]:
@@ -394,16 +418,16 @@ def _judge_guest_hours(setting: Hours, facts: Facts) -> Iterable[Reason]:
     )
 
 
-def _read_lock(value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 1 <= value <= LOCK_MOST_S:
-        raise Unclear(f"write seconds from 1 to {LOCK_MOST_S:g}")
+def _read_number(unit: str, least: float, most: float, value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
+        raise Unclear(f"write {unit} from {least:g} to {most:g}")
     return float(value)
 
 
-def _read_idle_hours(value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0.25 <= value <= IDLE_MOST_H:
-        raise Unclear(f"write hours from 0.25 to {IDLE_MOST_H:g}")
-    return float(value)
+_read_lock = partial(_read_number, "seconds", 1, LOCK_MOST_S)
+_read_idle_hours = partial(_read_number, "hours", 0.25, IDLE_MOST_H)
+_read_grace = partial(_read_number, "seconds", 1, 600)
+_read_days = partial(_read_number, "days", 0.01, 365)
 
 
 def _read_rights(value: Any) -> str:
@@ -467,3 +491,10 @@ register(
     Policy(GPU_SLEEP, "idle hours after which services with GPUs sleep", _read_idle_hours, _judge_nothing)
 )
 register(Policy(GPU_SLEEP_MAX, "the most idle hours that they may ask for", _read_idle_hours, _judge_nothing))
+register(
+    Policy(
+        INTERRUPTIBLE, "whether guests leave a GPU that you use: true or false", _read_switch, _judge_nothing
+    )
+)
+register(Policy(GUEST_GRACE, "the most seconds that guests get to stop", _read_grace, _judge_nothing))
+register(Policy(OFFLINE_DAYS, "days that guests run while their site is offline", _read_days, _judge_nothing))

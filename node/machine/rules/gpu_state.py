@@ -54,8 +54,8 @@ class GpuState:
         return self.status is not GpuStatus.FAULTY
 
 
-def make_fault_key(gpu: Gpu) -> str:
-    """Return the key under which the fault of a card is stored."""
+def make_gpu_key(gpu: Gpu) -> str:
+    """Return the key under which facts about a card are stored."""
     return ":".join(gpu.identity)
 
 
@@ -71,7 +71,7 @@ def find_gpu_states(
     states = []
     for gpu in offered:
         use = use_by_identity.get(gpu.identity)
-        fault = faults.get(make_fault_key(gpu))
+        fault = faults.get(make_gpu_key(gpu))
         if fault or use is None:
             status, reason = GpuStatus.FAULTY, fault or NOT_REPORTED
         elif gpu.identity in held_identities:
@@ -91,7 +91,11 @@ def _is_computing(use: GpuUse) -> bool:
     return (use.busy_percent or 0) >= NUMBERS.gpu_owner_percent and use.process_count != 0
 
 
+def compute_desktop_bytes(card: Gpu) -> int:
+    """Return how much of a card's memory a desktop with a browser may take."""
+    return min(NUMBERS.gpu_desktop_bytes, card.vram_bytes // 4)
+
+
 def _compute_tolerated_bytes(offer: Gpu, card: Gpu) -> int:
     """Return how much other programs may use of a free card: a desktop's share, or all that is not offered."""
-    desktop_bytes = min(NUMBERS.gpu_desktop_bytes, card.vram_bytes // 4)
-    return max(desktop_bytes, card.vram_bytes - offer.vram_bytes)
+    return max(compute_desktop_bytes(card), card.vram_bytes - offer.vram_bytes)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from django.utils import timezone
@@ -15,8 +15,8 @@ from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.ledger import UNITS, LedgerItem
 from node.machine.rules.ports import ports_reason, static_reasons
 from node.machine.rules.resources import Resources, add, sum_of
-from node.machine.rules.succession import ANYBODY, Claimant, with_lent
-from node.machine.services.balance import account_on, balance, measured_on
+from node.machine.rules.succession import ANYBODY, Claimant, Holder, with_lent
+from node.machine.services.balance import account_on, balance, measured_on, view_from
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead, draining_reasons, offer_of
 from node.machine.services.ports import PortAllocator
 from node.models import Node
@@ -158,6 +158,17 @@ class Fitting:
             self._gpus = []
         self._static.update(static_ports)
         self._dynamic += dynamic_ports
+
+
+def would_fit_without(node: Node, parts: Sequence[Resources], holders: Collection[Holder]) -> bool:
+    """Say whether demands would fit into a node's offer once these deployments have left."""
+    if (offer := offer_of(node)) is None:
+        return False
+    account = account_on(node, timezone.now())
+    # Free memory is measured with those deployments, so only the states of the cards count.
+    cards = balance(node, offer, account, measured_on(node, None)).headroom.gpu_states
+    view = view_from(node, offer, account.without(holders), making_room=True)
+    return not rules.gaps(view, _items(parts), rules.Headroom(gpu_states=cards))
 
 
 def _items(parts: Sequence[Resources]) -> list[LedgerItem]:

@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from node.machine.rules.gpu_arithmetic import sort_gpus
-from node.machine.rules.gpu_state import GpuState, find_gpu_states, make_fault_key
+from node.machine.rules.gpu_state import GpuState, find_gpu_states, make_gpu_key
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
 from node.machine.services.balance import account_on
@@ -38,7 +38,7 @@ def read_gpu_states(node: Node, uses: Iterable[GpuUse]) -> list[GpuState]:
 @transaction.atomic
 def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
     """Take a card out of use, and notify the operators if that is news."""
-    offer, key, reason = lock(node), make_fault_key(gpu), reason[:REASON_MAX]
+    offer, key, reason = lock(node), make_gpu_key(gpu), reason[:REASON_MAX]
     Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults | {key: reason})
     if key in offer.gpu_faults:
         return

@@ -12,7 +12,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
-from node.machine.rules.gpu_state import make_fault_key
+from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.hardware import HardwareFacts, Usage
 from node.machine.rules.instances import public_id
 from node.machine.rules.ledger import Headroom, not_onboarded
@@ -129,7 +129,7 @@ def _write(
         wake(IMAGES, queue=node_queue(node.pk))  # it builds the helper images
     else:
         Onboarding.objects.filter(pk=before.pk).update(**values, updated_at=timezone.now())
-        for key in before.gpu_faults.keys() - map(make_fault_key, amount.gpus):
+        for key in before.gpu_faults.keys() - map(make_gpu_key, amount.gpus):
             clear_gpu_fault(node, key, NO_LONGER_OFFERED)
     text = (
         f"{'onboarded' if before is None else 'changed the onboarded resources to'} "

@@ -28,6 +28,7 @@ class Kind(StrEnum):
     NODE_LOST = "node_lost"
     NEW_LEADER = "new_leader"
     SITE_LOST = "site_lost"
+    BACK_ONLINE = "back_online"
     SITE_LATE = "site_late"
     DISK_FULL = "disk_full"
     GPU_FAULTY = "gpu_faulty"
@@ -72,9 +73,10 @@ ABOUT: Final[Mapping[Kind, About]] = {
     Kind.MUST_MOVE: About("Work has to move", "arrows-exchange", "orange"),
     Kind.SHARED: About("Something is shared with you", "user-plus", "blue"),
     Kind.BUDGET: About("A budget is nearly or wholly spent", "coins", "orange"),
-    Kind.NODE_LOST: About("A machine is lost", "server-2", "red", operators=True),
+    Kind.NODE_LOST: About("A machine is offline", "server-2", "orange"),
     Kind.NEW_LEADER: About("Another host leads the site", "arrows-exchange", "orange", operators=True),
-    Kind.SITE_LOST: About("A site is lost", "world", "red", operators=True),
+    Kind.SITE_LOST: About("A site is offline", "world", "orange"),
+    Kind.BACK_ONLINE: About("A machine or site is back", "circle-check", "green"),
     Kind.SITE_LATE: About("This site is late", "clock", "orange", operators=True),
     Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),
     Kind.GPU_FAULTY: About("A GPU is faulty", "cpu", "red", operators=True),

@@ -44,6 +44,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Stopped", "player-stop", "grey", ("terminated",)),
     ("Sleeping", "moon", "grey", ()),
     ("Paused", "player-pause", "grey", ("halted",)),
+    ("Evicted", "player-pause", "grey", ()),
     ("Cancelled", "player-stop", "grey", ()),
     ("Standby", "circle-dashed", "grey", ()),
     ("Ended", "circle-dashed", "grey", ()),
@@ -176,8 +177,8 @@ def word_of(name: str) -> str:
 
 
 def shown_state(status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False) -> str:
-    """Return the stored name that says most about a deployment: Preparing hides a wait, and Completed a stop."""
-    if status == "Preparing" and queued:
+    """Return the stored name that says most about a deployment: its status may hide a wait or a stop."""
+    if queued and status in ("Preparing", "Running", "Updating"):
         return "queued"
     if outcome == "stopped" and asleep:
         return "sleeping"

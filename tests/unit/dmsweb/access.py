@@ -125,9 +125,9 @@ A: /dms/node/cost/names /dms/node/cost/statement/paid /dms/node/cost/statement/c
 A: /dms/tokenomics/contract/create /dms/tokenomics/contract/approve_local /dms/tokenomics/contract/terminate
 A: /dms/deployment/contract /dms/deployment/statement
 V: /dms/node/usage/list /dms/node/queue/list
-V: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list /public/hello /public/status
+V: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list /public/hello /public/goodbye /public/status
 OP: /dms/node/bids/list /dms/node/bids/requests
-OP: /dms/node/onboarding/lending/status /dms/node/onboarding/lending/pause
+OP: /dms/node/onboarding/lending/status /dms/node/onboarding/lending/pause /dms/node/onboarding/goodbye
 OP: /dms/node/benchmark /dms/node/capability/set /dms/node/drain /dms/node/logger/config
 OP: /dms/node/logger/status /dms/node/metrics/get /dms/node/onboarding/offboard /dms/node/onboarding/onboard
 OP: /dms/node/peers/outgoing /dms/node/peers/outgoing/again /dms/node/peers/outgoing/discard

@@ -117,11 +117,13 @@ def between(began: datetime, started_at: datetime, ended_at: datetime) -> bool:
 def asked_to_end(began: datetime, booted: datetime, ended_at: datetime, *, killed: bool) -> bool:
     """Say whether a container ended so shortly before the engine began that the previous engine must have stopped it.
 
-    The limit is longer when the machine was restarted in between, or when a signal ended the container. An engine on a
-    busy machine takes minutes to shut down, and the previous engine would have reported a signal from elsewhere.
+    A machine that was shut down may stay off for any time, so there is no limit across a boot. The limit is longer when
+    a signal ended the container: an engine on a busy machine takes minutes to shut down, and the previous engine would
+    have reported a signal from elsewhere.
     """
-    long = killed or ended_at < booted <= began
-    within = NUMBERS.docker_reboot_s if long else NUMBERS.docker_stop_s
+    if ended_at < booted <= began:
+        return True
+    within = NUMBERS.docker_reboot_s if killed else NUMBERS.docker_stop_s
     return ended_at >= began - timedelta(seconds=within)
 
 

@@ -29,6 +29,7 @@ from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
 from workers.storage.dataset.copies import store_for
+from workers.storage.files.checkpoints import list_checkpoint_copies
 from workers.storage.files.context import Folder
 from workers.storage.files.downloads import downloaded
 from workers.storage.files.merging import folder_made
@@ -55,6 +56,8 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
         request = _with_bundles(request, allocation)
     if request.workload.datasets:
         request = _with_datasets(request, allocation)
+    if allocation.checkpoint:
+        request = _add_checkpoint(request, allocation, allocation.checkpoint)
     volumes = {mount.destination: mount.source for mount in request.mounts}
     folders = [
         partial(folder_made, volumes[place], path, request.cancelled)
@@ -107,6 +110,14 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
         beginnings=tuple(beginnings),
         merges=tuple(merges),
     )
+
+
+def _add_checkpoint(request: ExecutionRequest, allocation: Allocation, digest: str) -> ExecutionRequest:
+    store = Store.of(settings.DMS_HOME.root, allocation.keeper)
+    _obtained(request, store, digest, source_of(allocation), partial(store.verify, digest))
+    # They come after the uploaded folder, whose files of the same names are older.
+    copies = list_checkpoint_copies(request, store, digest, allocation.declared.results)
+    return replace(request, copies=(*request.copies, *copies))
 
 
 def _with_datasets(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:

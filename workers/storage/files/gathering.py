@@ -32,23 +32,28 @@ def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
     for folder, allocation in sources:
         if not allocation.declared.results:
             continue
-        left, called = results_left(allocation), allocation.deployment.name
-        archive = _get_complete_archive(allocation, left)
+        left = results_left(allocation)
+        archive = get_complete_archive(allocation, left)
         for declared, place in zip(allocation.declared.results, left.places, strict=False):
             if archive is None or not place:
                 continue
             top = posixpath.normpath(f"/{folder}{posixpath.normpath(f'/{declared}')}").strip("/") or "."
-            try:
-                with stored(archive) as file, suppress(KeyError):
-                    packing.add(part(file, os.fsencode(place.strip("/")), os.fsencode(top)))
-            except Broken as fault:
-                raise never(f"the results of {called} cannot be read: {fault}") from None
+            add_result(packing, allocation, archive, place, top)
     if packing.left_out:
         raise never(f"the results cannot be mounted: {packing.left_out[0]}")
     return packing.finish().digest
 
 
-def _get_complete_archive(allocation: Allocation, left: Left) -> Path | None:
+def add_result(packing: Packing, allocation: Allocation, archive: Path, place: str, name: str) -> None:
+    """Add the file or folder at `place` of an allocation's results to a bundle, under another name."""
+    try:
+        with stored(archive) as file, suppress(KeyError):
+            packing.add(part(file, os.fsencode(place.strip("/")), os.fsencode(name)))
+    except Broken as fault:
+        raise never(f"the results of {allocation.deployment.name} cannot be read: {fault}") from None
+
+
+def get_complete_archive(allocation: Allocation, left: Left) -> Path | None:
     """Return the results of the last attempt; None if it has left none. Raise Refusal if some are missing."""
     archive = results_of(allocation)
     if archive is not None and archive.parent != attempt_folder(allocation, allocation.attempt):

@@ -61,7 +61,8 @@ def results_of(allocation: Allocation) -> Path | None:
     results_fetch(allocation)
     for attempt in reversed(kept_attempts(allocation)):
         path = attempt_folder(allocation, attempt) / RESULTS
-        if path.exists():
+        # The instances of an allocation share their folder, so later attempts are those of a successor.
+        if path.exists() and (allocation.current or attempt <= allocation.attempt):
             return path
     return None
 

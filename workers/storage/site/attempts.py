@@ -113,6 +113,8 @@ def results_fetch(allocation: Allocation) -> None:
 def results_lacking(allocation: Allocation) -> StoredFile | None:
     """Return the newest stored results of an allocation, if the home lacks them."""
     rows = stored(allocation, RESULTS)
+    if not allocation.current:
+        rows = {attempt: row for attempt, row in rows.items() if attempt <= allocation.attempt}
     return rows[max(rows)] if rows and not path_of(rows[max(rows)]).exists() else None
 
 

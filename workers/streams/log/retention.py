@@ -7,12 +7,14 @@ import shutil
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
+
+from django.db.models import F, Q
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.times import NS
-from deployments.models import Deployment
+from deployments.models import Deployment, Job
 from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import storage_in_use, stored_files
 from node.storage.services import files_drop, group_drop
@@ -73,7 +75,7 @@ def sweep(now: datetime) -> int:
         list(folders)
     )
     late = now.timestamp() - NUMBERS.remote_logs_late_s
-    gone = 0
+    gone, waiting = 0, _find_waiting_jobs(now)
     ended: list[Kept] = []
     results: list[Kept] = []
     for name, path in folders.items():
@@ -81,7 +83,7 @@ def sweep(now: datetime) -> int:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
                 folder_remove(name)
                 gone += 1
-        elif not (row := rows[name]).expected_to_run:
+        elif not (row := rows[name]).expected_to_run and name not in waiting:
             ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
             # These results are the only copy until the host node or the orchestrator has fetched them.
             awaited = on_worker_node() or bool(row.site)
@@ -98,6 +100,14 @@ def sweep(now: datetime) -> int:
     return gone
 
 
+def _find_waiting_jobs(now: datetime) -> set[str]:
+    """Return the ended jobs whose site was offline at their end, and has not had the time to fetch what they left."""
+    jobs = Job.objects.filter(deployment__completed_at__gt=now - timedelta(seconds=NUMBERS.log_kept_s))
+    heard_late = Q(confirmed_at__gt=F("deployment__completed_at") + timedelta(seconds=NUMBERS.job_away_s))
+    heard_recently = Q(confirmed_at__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s))
+    return set(jobs.filter(Q(over=False) | (heard_late & heard_recently)).values_list("pk", flat=True))
+
+
 def _storage_sweep(now: datetime) -> None:
     """Apply the same limits to the site's storage. The copy in the home goes too, or it would be stored again."""
     files = {path_of(file): file for file in stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
@@ -107,10 +117,11 @@ def _storage_sweep(now: datetime) -> None:
     )
     for name in set(names.values()) - rows.keys():
         folder_remove(name)
+    waiting = _find_waiting_jobs(now)
     ended = [
         Kept(path, file.modified_ns / NS, file.size_bytes, row.owner_id, row.is_array_task)
         for path, file in files.items()
-        if (row := rows.get(names[path])) and not row.expected_to_run
+        if (row := rows.get(names[path])) and not row.expected_to_run and row.pk not in waiting
     ]
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     logs = [kept for kept in ended if kept.path.name != RESULTS]

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from typing import Final
 
-from django.db.models import Q, QuerySet
+from django.core.cache import cache
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from capabilities.models import Identity, Team
 from capabilities.people.services import team_ids
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import sees_all
 from deployments.billing.cost.rules.amounts import EXACT, in_words
-from deployments.billing.cost.rules.spans import month_name, month_of, second
+from deployments.billing.cost.rules.spans import OPEN, month_name, month_of, second
 from deployments.billing.cost.selectors import so_far, spent
 from deployments.billing.cost.services.contracts import LIVE
-from deployments.models import Budget, Charge
+from deployments.models import Budget, Charge, Part
+from deployments.remote.messages import LEASE_MAX_S
 from node.capability.rules.money import Money
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
@@ -70,12 +74,47 @@ def uses(budgets: QuerySet[Budget], now: datetime) -> list[Use]:
     """Return how much of each budget is spent."""
     found = []
     for row in budgets.select_related("identity", "team__organisation").order_by("pk"):
-        rows = Charge.objects.filter(
-            Q(owner=row.identity) if row.identity else Q(team=row.team), currency=row.currency
-        )
-        amount = spent(rows, so_far(month_of(second(now)), now)).amounts.get(row.currency, Decimal(0))
+        amount = _sum_spent(row, now)
         found.append(Use(row, Money(Decimal(row.amount), row.currency), Money(amount, row.currency)))
     return found
+
+
+def _filter_charges(budget: Budget) -> QuerySet[Charge]:
+    holder = Q(owner=budget.identity_id) if budget.identity_id else Q(team=budget.team_id)
+    return Charge.objects.filter(holder, currency=budget.currency)
+
+
+def _sum_spent(budget: Budget, now: datetime) -> Decimal:
+    month = so_far(month_of(second(now)), now)
+    return spent(_filter_charges(budget), month).amounts.get(budget.currency, Decimal(0))
+
+
+def compute_budget_share_s(part: Part, now: datetime) -> float | None:
+    """Return for how many seconds a part may run while this site is offline; None if no budget limits it.
+
+    All paid work shares the rest of a budget in proportion to its price, so all shares last equally long.
+    """
+    if part.offline_limit_s is None:
+        return None  # its site would not understand
+    same_holder = Q(owner=OuterRef("identity")) | Q(team=OuterRef("team"))
+    running = Charge.objects.filter(same_holder, subject=part.deployment_id, site=part.site, end=OPEN)
+    budgets = Budget.objects.filter(Exists(running.filter(currency=OuterRef("currency"))))
+    share_s = min((_compute_time_left_s(budget, now) for budget in budgets), default=math.inf)
+    return share_s if share_s < min(part.offline_limit_s, LEASE_MAX_S) else None
+
+
+def _compute_time_left_s(budget: Budget, now: datetime) -> float:
+    prices = _filter_charges(budget).filter(end=OPEN, per_s__gt=0).values_list("price", "per_s")
+    rate = sum(float(price) / per_s for price, per_s in prices)
+    if not rate:
+        return math.inf
+    # Every report of every job asks, and the month may have thousands of charges.
+    key = f"budget-ends:{budget.pk}:{budget.amount}:{rate}"
+    ends_at: float | None = cache.get(key)
+    if ends_at is None:
+        ends_at = now.timestamp() + float(Decimal(budget.amount) - _sum_spent(budget, now)) / rate
+        cache.set(key, ends_at, NUMBERS.costs_look_s)
+    return max(0.0, ends_at - now.timestamp())
 
 
 def uses_listed(identity: Identity, now: datetime) -> list[Use]:

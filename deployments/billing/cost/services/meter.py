@@ -1,7 +1,7 @@
 """The provider's meter: a span for each instance of another site, from its start to its end.
 
 The transaction that records a start or an end also writes the span, so a killed worker loses nothing. A span goes on
-while its instance restarts, because that keeps its resources. It does not go on while the machine is down.
+while its instance restarts, because that keeps its resources. It does not go on while the machine is off or suspended.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final
 from django.db import transaction
 from django.db.models import Max, QuerySet
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.spans import CLOCKS_S, DAY_S, OPEN, Clock, Span, begun, second
 from deployments.billing.cost.services.charges import (
@@ -69,7 +70,41 @@ def meter_start(instance: Allocation, at: datetime, now: datetime) -> None:
 def meter_end(instance: Allocation, at: datetime | None) -> None:
     """End the span of a job's instance at the time that its executor names; None if nobody knows that time."""
     for charge in _spans(instance.deployment_id).filter(allocation=instance.pk, end=OPEN):
-        _close(charge, at, read_clock())
+        clock, last_beat = read_clock(), instance.node.last_seen_at
+        # After a resume, an end may come before the heartbeat that takes the suspend out.
+        if at and last_beat and _was_suspended(charge, last_beat, at, clock):
+            charge.end = max(charge.start, second(last_beat))
+            charges_store([charge])
+        else:
+            _close(charge, at, clock)
+
+
+def exclude_suspend(node: Node, last_beat: datetime, now: datetime) -> None:
+    """Take the time in which a machine was suspended out of its spans."""
+    clock = read_clock()
+    open_spans = Charge.objects.filter(end=OPEN, given=True, kind=ChargeKind.WORK, machine=node.peer_id)
+    for deployment_id in set(open_spans.values_list("subject", flat=True)):
+        with transaction.atomic():
+            _lock(deployment_id)
+            for charge in open_spans.filter(subject=deployment_id):
+                if _was_suspended(charge, last_beat, now, clock):
+                    following = _continue_span(charge, closed_until(charge.site, now), now, clock)
+                    charge.end = max(charge.start, second(last_beat))
+                    charges_store([charge, following])
+
+
+def _was_suspended(charge: Charge, last_beat: datetime, now: datetime, clock: Clock) -> bool:
+    """Say whether a span has lasted through a gap between heartbeats. A clock that was set forward is no gap."""
+    began_before = charge.boot == clock.boot and charge.start <= second(last_beat) + NUMBERS.node_beat_s
+    gap_s = (now - last_beat).total_seconds() - max(0.0, clock.step_since(charge.boot, charge.booted))
+    return began_before and gap_s > NUMBERS.node_suspended_s
+
+
+def _continue_span(charge: Charge, floor: int, now: datetime, clock: Clock) -> Charge:
+    following = copy(charge)
+    following.pk, following.number = None, charge.number + 1
+    following.start, following.booted = begun(now.timestamp(), floor, clock)
+    return following
 
 
 def meters_write_off(keys: Collection[str], now: datetime) -> None:
@@ -139,9 +174,7 @@ def clock_follow(now: datetime) -> None:
 
 def _bring(charge: Charge, floor: int, now: datetime, clock: Clock) -> None:
     if charge.end == OPEN:
-        following = copy(charge)
-        following.pk, following.number = None, charge.number + 1
-        following.start, following.booted = begun(now.timestamp(), floor, clock)
+        following = _continue_span(charge, floor, now, clock)
         _close(charge, now, clock)
         charges_store([following])
     if charge.start > second(now) + CLOCKS_S:

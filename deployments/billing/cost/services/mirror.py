@@ -12,11 +12,11 @@ from typing import Final
 
 from django.db.models import QuerySet
 
-from capabilities.rules.numbers import NUMBERS
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.spans import CLOCKS_S, OPEN, Span, believed, second
 from deployments.billing.cost.services.charges import charge_for, charges_store, key_of
 from deployments.models import Allocation, Charge, Part
+from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL
 from node.volume.people import person_key
@@ -60,7 +60,7 @@ def spans_take(part: Part, reported: Iterable[tuple[str, int, int, int | None]],
     }
     if news:
         rows = _instances(part).filter(name__in={key.rpartition("~")[0] for key in news})
-        _take((row for row in rows if key_of(row) in news), told, stored, now)
+        _take(part, (row for row in rows if key_of(row) in news), told, stored, now)
 
 
 def spans_infer(part: Part, now: datetime) -> None:
@@ -75,26 +75,40 @@ def spans_infer(part: Part, now: datetime) -> None:
             told[key] = {last.number + 1 if last else 0: Span(start, end)}
         elif last.end == OPEN or end != OPEN:
             told[key] = {last.number: Span(last.start, end)}
-    _take((rows[key] for key in told), told, stored, now)
+    _take(part, (rows[key] for key in told), told, stored, now)
+
+
+def suspend_spans(deployment_id: str, site: str, heard_at: datetime) -> None:
+    """Stop counting the work on a silent site, which is probably off. Its next report has the true spans."""
+    spans = Charge.objects.filter(
+        subject=deployment_id, site=site, given=False, kind=ChargeKind.WORK, end=OPEN
+    )
+    for charge in spans:
+        charge.end = max(charge.start, second(heard_at))
+        charges_store([charge])
 
 
 def _take(
-    rows: Iterable[Allocation], told: Told, stored: Mapping[str, Mapping[int, Charge]], now: datetime
+    part: Part,
+    rows: Iterable[Allocation],
+    told: Told,
+    stored: Mapping[str, Mapping[int, Charge]],
+    now: datetime,
 ) -> None:
     charges_store(
-        charge for row in rows for charge in _changed(row, told[key_of(row)], stored[key_of(row)], now)
+        charge for row in rows for charge in _changed(part, row, told[key_of(row)], stored[key_of(row)], now)
     )
 
 
 def _changed(
-    instance: Allocation, told: Mapping[int, Span], stored: Mapping[int, Charge], now: datetime
+    part: Part, instance: Allocation, told: Mapping[int, Span], stored: Mapping[int, Charge], now: datetime
 ) -> Iterator[Charge]:
     most = SPANS_AT_FIRST + (now - instance.created_at) // SPAN_EVERY
     known = {number: row.span for number, row in stored.items()}
     spans = dict(sorted((known | {number: span for number, span in told.items() if number < most}).items()))
     latest, ended = second(now), instance.status in ALLOCATION_TERMINAL
     if ended:
-        unheard_s = int(NUMBERS.job_orphaned_s) if instance.reason in UNHEARD else 0
+        unheard_s = int(resolve_offline_limit_s(part.offline_limit_s)) if instance.reason in UNHEARD else 0
         latest = min(latest, second(instance.ended_at or now) + unheard_s)
     counted = believed(list(spans.values()), second(instance.created_at) - CLOCKS_S, latest + CLOCKS_S)
     if ended and counted and counted[-1].end == OPEN:

@@ -114,6 +114,14 @@ def decide(
     return Decision(spent=bool(levels) or (spec.type == AllocationType.TASK and spec.retry > 0))
 
 
+def may_run_again(spec: AllocationSpec, attempts: int) -> bool:
+    """Say whether work that its provider has paused continues. `attempts` leaves out those that were evicted."""
+    if spec.type != AllocationType.TASK:
+        return True
+    # A group counts its retries as a whole, from the failure of any replica.
+    return not spec.group and (attempts <= spec.retry or spec.failure_recovery in _REACH)
+
+
 def group_may_restart(spec: AllocationSpec, cause: str, failures: Sequence[datetime], now: datetime) -> bool:
     """Say whether a group runs again. `failures` has the time at which each run has failed, with this one last."""
     if cause in HOPELESS or cause in OF_THE_MACHINE:

@@ -72,6 +72,7 @@ def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str,
         progress="",
         desired_attempt=0,
         restart_at=None,
+        checkpoint_due=None,  # without a confirmed stop, its results may still change
     )
     attempts = AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None)
     attempts.update(ended_at=now, cause=cause, detail=detail[:1000])

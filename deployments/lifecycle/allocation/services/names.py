@@ -107,7 +107,9 @@ def draining(keys: Collection[str]) -> set[str]:
     rows = rows.filter(Q(spec__execution__params__has_key="drain_period") | Q(pk__in=_find_scaled_down(rows)))
     wanted = Q(deployment__desired=Desired.RUN) | Q(deployment__site__gt="", deployment__failure="")
     now = timezone.now()
-    rows = rows.filter(wanted).exclude(Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now))
+    rows = rows.filter(wanted, interruption=None).exclude(
+        Q(node__vacate_by__lte=now) | Q(contract__ends_at__lte=now)
+    )
     return {
         key
         for key, preferences, did in rows.values_list("pk", "node__preferences", "deployment__owner__did")

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deployments.lifecycle.allocation.rules import recovery
+from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
 from deployments.lifecycle.allocation.services.order import conditions_met, unmet
 from deployments.lifecycle.allocation.services.uptime import ended_early
 from deployments.lifecycle.allocation.services.waking import wake_nodes
@@ -17,7 +18,7 @@ from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.failures import explain
+from deployments.rules.failures import OF_THE_MACHINE, explain
 from deployments.rules.states import Desired
 from deployments.services.stop import fail_ask
 from deployments.services.timeline import record
@@ -111,6 +112,8 @@ def recovers(row: Allocation, *, cause: str, failed: bool, detail: str, now: dat
         if decision.spent:
             _spent(deployment, row, ensemble, cause)
         return False
+    if row.checkpoint and cause not in OF_THE_MACHINE:
+        clear_interruption(Allocation.objects.filter(pk=row.pk))
     why = explain(cause, detail)
     row.early_ends += ended_early(row, cause, now)
     attempt_again(row, why, now, pause_s=decision.pause_s, scope=decision.scope)

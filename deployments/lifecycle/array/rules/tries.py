@@ -8,20 +8,14 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.rules import states
-from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
+from deployments.rules.failures import OF_THE_MACHINE, PLACE_LOST, Cause
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import TaskState
 
 NODES_FOR_ONE_QUEUED: Final = 4
 UNPLACED: Final = (states.PREPARING, states.COMMITTING)
 # These ends say nothing about the task, so they use up none of its retries.
-OF_THE_PLACE: Final = OF_THE_MACHINE | {
-    *ENDED_THERE,
-    Cause.NODE_LOST,
-    Cause.REFUSED,
-    Cause.GPU_FAILED,
-    Cause.ENGINE_UNREACHABLE,
-}
+OF_THE_PLACE: Final = OF_THE_MACHINE | PLACE_LOST | {Cause.REFUSED, Cause.ENGINE_UNREACHABLE}
 
 
 class Verdict(Enum):

@@ -16,13 +16,18 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from deployments.billing.cost.services.meter import exclude_suspend
 from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
+from deployments.services.stop import ADVANCE
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import confirm_ends_on
 from node.models import Node
+from node.wake import wake
+from node.workers.downtime import record_downtime
+from node.workers.selectors import PATIENCE
 from node.workers.services import beat, newly_lost
 
 
@@ -36,11 +41,18 @@ def note_lost_nodes(now: datetime) -> list[Node]:
 
 def node_beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
     """Note a report of the node's worker; return whether the node was lost before, which timelines then show."""
+    if node.last_seen_at is not None and now - node.last_seen_at > PATIENCE:
+        if not starting:  # containers outlive a worker that is only stopped
+            exclude_suspend(node, node.last_seen_at, now)
+        record_downtime(node, node.last_seen_at, now)
     back = beat(node, now, starting=starting)
+    node.last_seen_at = now
     if back:
         note_node_back(node)
     if back or starting:
         confirm_ends_on(node)
+    if starting:
+        review_work_on(node)
     return back
 
 
@@ -62,6 +74,15 @@ def _tell(node: Node, text: str) -> None:
         )
         record(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
         announce(deployment, [node.pk])
+    review_work_on(node)
+
+
+def review_work_on(node: Node) -> None:
+    """Have the engine look at the deployments on a node that has gone or come back, so that their reasons follow."""
+    live = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
+    # The caller may hold the lock of one of them, so this takes no locks.
+    if keys := set(live.values_list("deployment", flat=True)):
+        wake(ADVANCE, *sorted(keys), queue="orchestrator")
 
 
 def not_redeployed(node: Node) -> set[str]:

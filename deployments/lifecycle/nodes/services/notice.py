@@ -13,6 +13,7 @@ from django.db import transaction
 from django.db.models import Exists, OuterRef, Q
 
 from deployments.models import Allocation, Contract, Deployment
+from deployments.remote.lending.pauses import find_evictions
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
@@ -62,7 +63,7 @@ def notices_give(node: Node, now: datetime) -> set[str]:
     holding: dict[str, Notice] = {}
     for notice in reversed(_notices(node, now)):
         holding |= dict.fromkeys(here.filter(notice.whom).values_list("pk", flat=True), notice)
-    due = set()
+    due = {instance.deployment_id for instance, _ in find_evictions(here, now)}  # a pause gives no notice
     told = Allocation.objects.filter(node=node, desired__in=(*states.WANTED, states.Desired.STOP))
     for key, deployment_id, had in (here if holding else told.exclude(must_leave="")).values_list(
         "pk", "deployment", "must_leave"

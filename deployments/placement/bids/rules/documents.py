@@ -102,6 +102,8 @@ class TermsBody(TypedDict, total=False):
     Contract: str
     GPUs: list[list[str]]
     GPUDetails: list[dict[str, str]]
+    OfflineLimitSeconds: str
+    Interruptible: bool
     Nonce: int
     Signature: str
 

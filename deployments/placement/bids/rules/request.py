@@ -66,6 +66,7 @@ MOUNT_OPTIONS = "mount_options"
 # allowances, so that a site of an earlier release refuses them.
 DATASETS, FETCH_IMAGE, EGRESS_INTERNET = "datasets", "fetch_image", "egress_internet"
 GPU_MINIMUMS = "gpu_minimums"
+CHECKPOINT = "checkpoint"
 LATER_FEATURES: Final = MappingProxyType(
     FEATURES_SINCE
     | dict.fromkeys(
@@ -76,7 +77,7 @@ LATER_FEATURES: Final = MappingProxyType(
         (BUILD_SECRETS, STANDBY, WAIT_FOR, MOUNT_OPTIONS, EGRESS, PRIVATE_NETWORK, GROUP), "0.3.0"
     )
     | dict.fromkeys((DATASETS, FETCH_IMAGE, EGRESS_INTERNET), "0.4.0")
-    | {GPU_MINIMUMS: "0.5.0"}
+    | dict.fromkeys((GPU_MINIMUMS, CHECKPOINT), "0.5.0")
 )
 
 
@@ -225,6 +226,11 @@ class Requested:
             lasts_s(ensemble),
             beside_others=len(nodes) < len(ensemble.nodes),
         )
+
+    def require_feature(self, feature: str) -> Requested:
+        """Return the request that only sites with this one of `LATER_FEATURES` bid for."""
+        nodes = (replace(node, later_features=node.later_features | {feature}) for node in self.nodes)
+        return replace(self, nodes=tuple(nodes))
 
     def for_standby(self, taken: Iterable[str]) -> Requested:
         """Return the request for a standby, which goes to any node but those with these peer ids."""

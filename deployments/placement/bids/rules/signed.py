@@ -62,6 +62,8 @@ class Terms:
     `router`: a digest of the engine on which the node runs the routers of private networks.
     `contract`: the DID of the contract whose price it has.
     `gpus`: the GPUs that the node offers.
+    `offline_limit_s`: for how long work without a lease continues while its own site is offline.
+    `interruptible`: guests leave a GPU whenever the node's owner uses it.
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
@@ -79,6 +81,8 @@ class Terms:
     router: str = ""
     contract: str = ""
     gpus: tuple[GpuKind, ...] = ()
+    offline_limit_s: float | None = None
+    interruptible: bool = False
 
     def document(self) -> dict[str, Any]:
         """Return the terms as JSON, with numbers as text, so that all sites sign the same bytes."""
@@ -88,6 +92,8 @@ class Terms:
             "DefaultRights": self.default_rights,
             "Router": self.router,
             "Contract": self.contract,
+            "OfflineLimitSeconds": _text(self.offline_limit_s),
+            "Interruptible": self.interruptible,
             # Release 0.4 refuses a bid whose rows in `GPUs` are longer.
             "GPUs": [list(map(str, kind[:GPU_ROW_LENGTH])) for kind in self.gpus],
             "GPUDetails": [
@@ -132,6 +138,8 @@ class Terms:
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
             contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
             gpus=tuple(map(_read_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX], gpu_details)),
+            offline_limit_s=_number(body.get("OfflineLimitSeconds")) or None,
+            interruptible=body.get("Interruptible") is True,
         )
 
 

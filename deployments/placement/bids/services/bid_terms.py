@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import urlsplit
@@ -23,6 +24,7 @@ from deployments.placement.bids.services.locks import lock_s
 from deployments.rules.reasons import Line
 from deployments.spec.ensemble.workload.machine import KVM
 from node.capability.rules.money import Rates
+from node.capability.rules.preferences import is_interruptible
 from node.capability.services import coordinates_of, place_of, rates_of
 from node.hosts.rules.lease import own_term
 from node.machine.rules.gpu_state import GpuState, GpuStatus
@@ -55,10 +57,13 @@ class Bidder:
         host: str,
         rights: Rights = Rights.TIGHT,
         contract: Contract | None = None,
+        offline_limit_s: float | None = None,
+        closed_gpus: bool = False,
     ) -> None:
         """`host`: the host name or address of the node's public ports, from `hosts_of`.
 
         Under a `contract` the bids have its price, and of the node's rates only that for volumes.
+        `closed_gpus`: a pause keeps the asking site from the node's cards, also from idle ones.
         """
         self.node, self.ensemble_id, self.nonce = node, ensemble_id, nonce
         self._until = now + timedelta(
@@ -71,9 +76,10 @@ class Bidder:
         self._speed = _speed(node)
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
-        self._gpus = count_gpu_kinds(spare.gpus)
+        self._gpus = count_gpu_kinds(map(_mark_used_by_owner, spare.gpus) if closed_gpus else spare.gpus)
         self._host = host
         self._rights = rights
+        self._offline_limit_s = offline_limit_s
 
     def offer(
         self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None
@@ -107,6 +113,8 @@ class Bidder:
             default_rights=self._rights.are_default,
             router=self.node.router_engine,
             gpus=self._gpus,
+            offline_limit_s=self._offline_limit_s,
+            interruptible=is_interruptible(self.node.preferences),
         )
 
     def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:
@@ -122,6 +130,10 @@ class Bidder:
             "did": self.node.identity.did,
             "location": place_of(self.node),
         }
+
+
+def _mark_used_by_owner(state: GpuState) -> GpuState:
+    return replace(state, status=GpuStatus.USED_BY_OWNER) if state.status is GpuStatus.FREE else state
 
 
 def _guests(node: Node) -> str:

@@ -8,10 +8,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
-from capabilities.services import is_root
 from deployments.billing.cost.services.cover import Cover
-from deployments.models import LendingPause
 from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for
 from node.capability.rules.preferences import Facts, compare
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.services.balance import account_of
@@ -19,15 +18,6 @@ from node.machine.services.kept import kept_bytes
 from node.models import Node, Reservation
 from node.selectors import onboarded
 from node.volume.services import volumes_bytes
-
-PAUSED = Reason(
-    "lending", "the owner of this node has paused lending", hint="wait in the queue, or ask the node's owner"
-)
-
-
-def is_paused_for(owner: Identity) -> bool:
-    """Say whether the pause of lending keeps this owner's new work away. It never concerns this site's own people."""
-    return owner.kind == Identity.Kind.PEER and LendingPause.objects.exists() and not is_root(owner)
 
 
 class OwnerPreferences:
@@ -38,7 +28,7 @@ class OwnerPreferences:
         self._node, self._empty, self._taken = node, empty, Resources()
         self._cover = Cover.of(owner, requested.contracts, timezone.now())
         self._giving_way = requested.claimant.predecessors
-        self._paused = (PAUSED,) if not empty and is_paused_for(owner) else ()
+        self._pauses = [] if empty else list_pauses_for(owner, timezone.now())
         if node.preferences:
             used = []
             if not empty:
@@ -60,8 +50,10 @@ class OwnerPreferences:
     def reasons(self, asked: RequestedNode) -> tuple[Reason, ...]:
         """Return every preference and contract that excludes this ensemble node beside those taken before it."""
         pinned = asked.peer == self._node.peer_id
+        needs_gpu = any(part.gpus for part in asked.parts)
+        paused = find_refusal_reason(self._pauses, self._node, timezone.now(), needs_gpu=needs_gpu)
         found = (
-            *self._paused,
+            *filter(None, [paused]),
             *self._cover.reasons(asked.parts, self._giving_way, pinned=pinned, empty=self._empty),
         )
         if not self._node.preferences:

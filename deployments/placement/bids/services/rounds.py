@@ -30,10 +30,13 @@ from deployments.placement.bids.services.predecessors import predecessors_named
 from deployments.placement.bids.services.shortlist import answering, bids_enough, first_nodes
 from deployments.placement.consent.rules import CONSENT, AllowedSites, Offered, own_only_line
 from deployments.placement.consent.selectors import allowed_sites_of
+from deployments.remote.lending.pauses import list_pauses_for
+from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import Line, complete, line
 from node.capability.rules.money import money_or_none
+from node.capability.rules.preferences import get_offline_limit_s
 from node.machine.rules.hardware import UsageDocument
 from node.machine.services.capacity import Fitting
 from node.machine.services.hardware import usage_of
@@ -120,6 +123,8 @@ def own_answers(
     oldest = first_nodes()
     bids, enough = list[Bid](), bids_enough(requested, oldest)
     contract = Cover.of(owner, requested.contracts, now).contract
+    asking_site = Peer.objects.filter(did=request.site).only("version").first() if request.site else None
+    knows_limit = asking_site is not None and asking_site.reaches(OFFLINE_SINCE)
     for node in answering(requested, oldest):
         host = oldest[0]
         # `usage` was measured on the host node; for the others the last sample counts.
@@ -136,6 +141,9 @@ def own_answers(
             hosts_of([node], host)[node.pk],
             rights_on(node, owner),
             contract,
+            get_offline_limit_s(node.preferences) if knows_limit else None,
+            closed_gpus=bool(spare.gpus)
+            and any(pause.covers(node.pk) for pause in list_pauses_for(owner, now)),
         )
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)

@@ -156,6 +156,9 @@ class AllocationSpec(Spec):
     results: tuple[str, ...] = member(
         forms.names(single="write `results: [out]`"), "files and folders that the site keeps when it ends"
     )
+    fresh_results: bool = member(
+        forms.flag(), "task: after an eviction it starts without its earlier results"
+    )
     copy_of: str = member(_COPY_OF, "the service of which it is one copy; replicas sets it")
     replicas: int = member(
         forms.number(0, limits.SERVICE_COPIES.most, default=1), "how many copies run", stored=False

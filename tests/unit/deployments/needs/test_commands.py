@@ -18,7 +18,7 @@ UNCHECKED = {
         node/workers/invite node/workers/redeem organisation/join organisation/new team/new token/new
         tokenomics/contract/approve_local tokenomics/contract/create user/add user/enable user/invite
     """,
-    "It stops only bids, and a sleeping guest wakes without one.": "node/onboarding/lending/pause",
+    "Work only waits meanwhile, and loses nothing.": "node/onboarding/lending/pause node/onboarding/goodbye",
     "It is refused while anything uses its object.": "node/image/delete role/remove",
     "It changes or replaces the work that its caller names.": """
         node/deployment/move node/deployment/new node/deployment/schedule/change node/deployment/schedule/pause

@@ -42,9 +42,10 @@ def put_secrets(engine: Engine, request: ExecutionRequest, container: str) -> No
 def inside_of(engine: Engine, container: str) -> Inside:
     """Return the user and the files of a container. A user's name is looked up inside, as the engine does."""
     read = partial(_read, engine, container)
-    user = str(engine.client().inspect_container(container)["Config"].get("User") or "0")
+    config = engine.client().inspect_container(container)["Config"]
+    user, directory = str(config.get("User") or "0"), str(config.get("WorkingDir") or "/")
     passwd = b"".join(read("/etc/passwd") or ())
-    return Inside(provision.user_ids(user, passwd.decode(errors="replace")), read)
+    return Inside(provision.user_ids(user, passwd.decode(errors="replace")), read, directory)
 
 
 def _read(engine: Engine, container: str, path: str) -> Iterator[bytes] | None:

@@ -103,7 +103,8 @@ def check_eviction_keeps_files(step):
     retired = {instance.key for instance in step.plan.expected.instances if instance.retired}
     for instance in facts.current.values():
         taken_back = instance.machine.reclaimed and instance.key in step.running and not instance.leased
-        evicted = taken_back or instance.paused or instance.cause == Cause.EVICTED
+        paused_there = instance.cause == Cause.EVICTED and instance.status is AllocationStatus.TERMINATED
+        evicted = taken_back or instance.paused or paused_there
         if evicted and instance.bound_to_machine and not (instance.retired or facts.outdated(instance)):
             assert instance.key not in retired, f"{instance.key} loses its files"
 

@@ -25,6 +25,7 @@ from node.alarm.services import grants_tell, sites_tell
 from node.firewall.rules.egress import Proof
 from node.firewall.services import record
 from node.hosts.services import leader_announce
+from node.machine.services.gpus import record_gpu_fault
 from node.models import Leadership, Peer
 from node.notice.rules.kinds import ABOUT, Kind
 from node.outside import OUTSIDE
@@ -38,7 +39,7 @@ from tests.unit.deployments.lifecycle.notice import causes
 from tests.unit.deployments.lifecycle.notice.causes import ALWAYS, completes, crashes, one, running
 from tests.unit.deployments.played_site import Provider, known
 from tests.unit.node.doorway import House
-from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
 from tests.unit.node.notice.conftest import work
 from tests.unit.node.other_site import reachable
 from workers.storage.files.web import ALLOWED_VARIABLE
@@ -84,6 +85,9 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     newly_lost(timezone.now() - timedelta(minutes=1))
     record(site.node, Proof(False, "a guest has reached the host"))
     monitor.troubles()
+    beat(lost, timezone.now())
+    monitor.troubles()
+    record_gpu_fault(lost, CARD, "it has fallen off the bus")
     patch.setattr(alarms, "late_s", lambda: 600.0)
     alarms.delay_tell()
     services.grant(site.node.identity, site.person.did, ["/public"], timedelta(days=100))

@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, UsageHour
 from deployments.remote.lending.selectors import core_hours_given
-from deployments.remote.lending.services import lending_pause
+from deployments.remote.lending.services import pause_lending, resume_lending
 from deployments.rules import states
 from deployments.rules.reasons import may_pass
 from node.models import Node
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db
 
 
 def pause(*, paused: bool = True) -> None:
-    lending_pause(Node.objects.get().identity, paused=paused)
+    (pause_lending if paused else resume_lending)(Node.objects.get().identity, datetime.now(UTC))
 
 
 @pytest.fixture

@@ -69,6 +69,7 @@ ACTED_ON = {
     "allocations.*.retry": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.retry"),
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
     "allocations.*.results": ("workers/storage/files/results.py", "declared.results"),
+    "allocations.*.fresh_results": ("deployments/rules/versions.py", ".fresh_results"),
     "sleep_after": ("deployments/lifecycle/sleep/services.py", "sleep_after_s"),
     "allocations.*.autoscale": ("deployments/lifecycle/scaling/services.py", "autoscaled"),
     "allocations.*.backup": ("deployments/storage/backup/selectors.py", "spec.backup"),

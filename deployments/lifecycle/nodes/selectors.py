@@ -1,0 +1,86 @@
+"""Finds the work that waits for a machine which is offline."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.db.models import OuterRef, Q, QuerySet, Subquery
+from django.db.models.functions import Coalesce
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.version.selectors import wanted_in
+from deployments.models import Allocation, Deployment, Part
+from deployments.remote.rules.offline import describe_wait
+from deployments.rules import states
+from node.hosts.selectors import leader_node
+from node.models import Node
+from node.peers.models import Peer
+
+MACHINE_OFFLINE = "machine_offline"
+
+
+@dataclass(frozen=True, slots=True)
+class OfflineWork:
+    """An instance on an offline machine. With `whole_site`, the machine's site does not answer either."""
+
+    instance: Allocation
+    since: datetime
+    whole_site: bool
+
+    def describe(self) -> str:
+        """Return for which machine it waits."""
+        return describe_wait(self.instance.node.name, self.since, timezone.now())
+
+
+def find_offline_time(node: Node) -> datetime | None:
+    """Return since when a node is lost or stopped. A leader that is stopped is about to start, or nobody would ask."""
+    if node.left_at is not None and node.pk != leader_node().pk:
+        return node.left_at
+    return node.lost_at
+
+
+def find_offline_work(instances: QuerySet[Allocation]) -> Iterator[OfflineWork]:
+    """Yield those of the instances that have not ended, and whose machine or site is offline."""
+    parts = Part.objects.filter(deployment=OuterRef("deployment"), site=OuterRef("node__site"))
+    silent_since = parts.exclude(lost_at=None, left_at=None).values(since=Coalesce("left_at", "heard_at"))
+    rows = instances.exclude(status__in=states.ALLOCATION_TERMINAL).annotate(
+        silent_since=Subquery(silent_since)
+    )
+    offline = Q(silent_since__isnull=False) | ~Q(node__lost_at=None, node__left_at=None)
+    for row in rows.filter(offline).select_related("node").defer("spec"):
+        if since := row.silent_since or find_offline_time(row.node):
+            yield OfflineWork(row, since, whole_site=row.silent_since is not None)
+
+
+def find_offline_sleeper(deployment: Deployment) -> OfflineWork | None:
+    """Return an instance of a sleeping deployment that cannot wake, because its machine is offline."""
+    sleepers = deployment.allocations.exclude(status=Allocation.Status.COMPLETED).select_related("node")
+    for row in sleepers.exclude(desired=states.Desired.RETIRE).defer("spec"):
+        if row.node.site:
+            # A sleeping job sends no reports, so only the last message to its site can tell.
+            peer = Peer.objects.filter(did=row.node.site).first()
+            if peer is not None and peer.state == "unreachable":
+                return OfflineWork(row, peer.last_seen_at or peer.since, whole_site=True)
+        elif (since := find_offline_time(row.node)) and not _may_wake_elsewhere(row):
+            return OfflineWork(row, since, whole_site=False)
+    return None
+
+
+def _may_wake_elsewhere(instance: Allocation) -> bool:
+    wanted = wanted_in(instance.version_id)[instance.name]
+    is_given_up = instance.node.left_at is not None and not hasattr(instance.node, "onboarding")
+    return wanted.fenced or wanted.restores or is_given_up
+
+
+def require_online_machine(instance: Allocation) -> None:
+    """Raise Refusal if the machine of an instance is offline, so that nobody waits for a timeout."""
+    for work in find_offline_work(Allocation.objects.filter(pk=instance.pk)):
+        raise build_offline_refusal(f"{instance.name} is {work.describe()}")
+
+
+def build_offline_refusal(detail: str) -> Refusal:
+    """Return the refusal of a request for work on an offline machine."""
+    return Refusal(MACHINE_OFFLINE, detail, status=503, hint="try again when the machine is back")

@@ -1,0 +1,1 @@
+"""A site that shuts down says what keeps running, and tells the sites with which it shares work."""

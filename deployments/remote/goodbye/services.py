@@ -1,0 +1,94 @@
+"""Sends and stores the news that a site shuts down. Without it, the others notice the silence a little later."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+from uuid import UUID
+
+from django.db import transaction
+from django.db.models import Q
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.billing.cost.services.budgets import compute_budget_share_s
+from deployments.models import Allocation, Deployment, Part
+from deployments.models.deployment import EXPECTED_TO_RUN
+from deployments.remote.goodbye.messages import GoodbyeResponse, RunningWork
+from deployments.remote.rules.offline import OFFLINE_SINCE, resolve_offline_limit_s
+from deployments.remote.services.leases import lease_of
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.selectors import allocations_visible_to
+from deployments.services.stop import ADVANCE
+from deployments.services.timeline import record
+from node.hosts.rules.lease import own_term
+from node.peers.models import Peer
+from node.peers.services.peers import peer_failed
+from node.peers.services.sending import Ask, ask_many
+from node.wake import wake
+
+GOODBYE: Final = "/public/goodbye"
+# Somebody waits at a terminal, and some of the sites may be off themselves.
+ANSWER_TIMEOUT_S: Final = 2.0
+SHUT_DOWN: Final = "it has shut down"
+
+
+def announce_shutdown(viewer: Identity, now: datetime) -> GoodbyeResponse:
+    """Tell the other sites, and return the running work that the viewer may see."""
+    answer = GoodbyeResponse(here=[], elsewhere=[], informed=[])
+    if own_term():
+        return answer  # another host takes the lead, so the site stays
+    live = allocations_visible_to(viewer).filter(
+        deployment__status__in=states.UNFINISHED, desired=states.Desired.RUN
+    )
+    rows = (
+        live.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment", "node").defer("spec")
+    )
+    # A leased instance comes last, and so stands for its deployment on that machine.
+    instances: dict[tuple[str, UUID], Allocation] = {
+        (row.deployment_id, row.node_id): row for row in rows.order_by("leased", "created_at")
+    }
+    for row in instances.values():
+        work = RunningWork(id=row.deployment_id, name=row.deployment.name, machine=row.node.name)
+        if row.node.site:
+            work.limit_s, work.leased = _find_limit_s(row, now), row.leased
+        (answer.elsewhere if row.node.site else answer.here).append(work)
+    answer.informed = _send_goodbyes()
+    return answer
+
+
+def _find_limit_s(instance: Allocation, now: datetime) -> float:
+    part = Part.objects.get(deployment=instance.deployment_id, site=instance.node.site)
+    if instance.leased:
+        return lease_of(part).seconds
+    if (budget_s := compute_budget_share_s(part, now)) is not None:
+        return max(budget_s, NUMBERS.job_away_s)
+    return resolve_offline_limit_s(part.offline_limit_s)
+
+
+def _send_goodbyes() -> list[str]:
+    work = Deployment.objects.filter(EXPECTED_TO_RUN).order_by()
+    providers = Part.objects.filter(deployment__in=work).values("site")
+    peers = Peer.objects.filter(Q(did__in=work.values("site")) | Q(did__in=providers), blocked_at=None)
+    # The message must not expire with the short wait, because clocks differ.
+    ahead_ns = int(NUMBERS.part_ask_timeout_s * 1e9)
+    asks = [Ask(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.reaches(OFFLINE_SINCE)]
+    outcomes = ask_many(asks, timeout_s=ANSWER_TIMEOUT_S)
+    return sorted(str(ask.to) for ask, outcome in outcomes if not isinstance(outcome, Refusal))
+
+
+def record_goodbye(did: str, now: datetime) -> None:
+    """Show a site as offline until it is heard of again."""
+    peer = Peer.objects.filter(did=did).first()
+    if peer is None:
+        return
+    peer_failed(peer, SHUT_DOWN)
+    parts = Part.objects.filter(site=did, state=states.PartState.ALLOCATED, left_at=None)
+    for key in list(parts.values_list("deployment", flat=True)):
+        with transaction.atomic():
+            for deployment in Deployment.objects.select_for_update(no_key=True).filter(pk=key):
+                parts.filter(deployment=deployment).update(left_at=now)
+                record(deployment, EventKind.RECOVERY, f"{peer} has shut down", site=did)
+                wake(ADVANCE, key, queue="orchestrator")

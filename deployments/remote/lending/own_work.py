@@ -1,0 +1,66 @@
+"""Finds the guests that keep the work of this site's own people from a GPU."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Deployment
+from deployments.placement.bids.services.bidding import needed_by_node, offers
+from deployments.remote.lending.pauses import is_guest_site
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.volume.places import request_of
+from node.capability.rules.preferences import INTERRUPTIBLE, get_guest_grace_s
+from node.machine.rules.gpu_state import make_gpu_key
+from node.machine.rules.resources import Resources
+from node.machine.rules.succession import Holder
+from node.machine.services.capacity import would_fit_without
+from node.models import Node, Reservation
+from node.selectors import amount_of
+
+
+@dataclass(frozen=True, slots=True)
+class GuestGpus:
+    """The cards of a machine that guests have to leave."""
+
+    node: Node
+    gpu_keys: frozenset[str]
+
+    @property
+    def eviction_s(self) -> float:
+        """The time in which they stop and store their results."""
+        return get_guest_grace_s(self.node.preferences) + NUMBERS.deployment_deadline_s
+
+
+def find_guest_gpus_in_way(
+    deployment: Deployment, ensemble: Ensemble, unplaced: Sequence[str]
+) -> GuestGpus | None:
+    """Return cards of an interruptible machine without whose guests one of these ensemble nodes would fit."""
+    names = [name for name in unplaced if needed_by_node(ensemble.nodes[name], ensemble).gpus]
+    if not names or is_guest_site(deployment.owner):
+        return None
+    working = Node.objects.filter(draining_at=None, lost_at=None, left_at=None)
+    for node in working.filter(**{f"preferences__{INTERRUPTIBLE}": True}).order_by("created_at"):
+        requested = request_of(deployment, ensemble, names)
+        refusals = offers(node, requested, None, owner=deployment.owner, empty=True)
+        parts = [part for asked in requested.nodes if not refusals[asked.name] for part in asked.parts]
+        if gpu_keys := _choose_cards(node, parts):
+            return GuestGpus(node, gpu_keys)
+    return None
+
+
+def _choose_cards(node: Node, parts: Sequence[Resources]) -> frozenset[str]:
+    cards: dict[Holder, set[str]] = {}
+    for line in Reservation.objects.filter(node=node).select_related("owner").order_by("created_at"):
+        if line.gpus and is_guest_site(line.owner):
+            holder = Holder(line.owner_id, line.deployment_id)
+            cards.setdefault(holder, set()).update(map(make_gpu_key, amount_of(line).gpus))
+    leaving = set(cards)
+    if not (parts and leaving and would_fit_without(node, parts, leaving)):
+        return frozenset()
+    # Guests that have run longest have most to lose, so they are spared first.
+    for holder in cards:
+        if would_fit_without(node, parts, leaving - {holder}):
+            leaving.remove(holder)
+    return frozenset(key for holder in leaving for key in cards[holder])

@@ -1,0 +1,42 @@
+"""How long a provider runs work without a lease while the site of that work is offline.
+
+The provider names the limit in its bid, and both sites store it at the commit. Without a stored limit, one of them runs
+a release before 0.5, which ends such work and cannot pause it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from node.pages.rules.formats import span
+from node.pages.rules.local_time import format_local_time
+
+OFFLINE_SINCE: Final = "0.5.0"
+
+
+def resolve_offline_limit_s(stored_s: float | None) -> float:
+    """Return the limit that holds for a bid, a part or a job."""
+    return stored_s or NUMBERS.job_orphaned_earlier_s
+
+
+def merge_offline_limits(limits_s: Iterable[float | None]) -> float | None:
+    """Return the limit of a job from those of its bids. It never gets shorter than one of them has promised."""
+    return max(filter(None, limits_s), default=None)
+
+
+def find_pause_reason(silent_s: float, limit_s: float | None, budget_s: float | None) -> str:
+    """Return why a job may not continue after this silence of its site, or ""."""
+    limit_s = resolve_offline_limit_s(limit_s)
+    if silent_s > limit_s:
+        return f"its site was offline for more than {span(limit_s)}"
+    if budget_s is not None and silent_s > max(budget_s, NUMBERS.job_away_s):
+        return "it used up its share of the budget while its site was offline"
+    return ""
+
+
+def describe_wait(machine: str, offline_since: datetime, now: datetime) -> str:
+    """Return what lists, pages and refusals say about work on an offline machine."""
+    return f"waiting for {machine}, offline since {format_local_time(offline_since, now)}"

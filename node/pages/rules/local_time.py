@@ -1,0 +1,26 @@
+"""Times of day in sentences, by the clock of this machine."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, tzinfo
+from functools import cache
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+
+@cache
+def read_machine_zone() -> tzinfo:
+    """Return the machine's time zone. The C library does not know it, because Django sets TZ to UTC."""
+    try:
+        with Path("/etc/localtime").open("rb") as file:
+            return ZoneInfo.from_file(file)
+    except (OSError, ValueError):
+        return UTC
+
+
+def format_local_time(moment: datetime, now: datetime) -> str:
+    """Return a time such as `19:08 CET`, with its date unless that is today."""
+    local = moment.astimezone(read_machine_zone())
+    if local.date() == now.astimezone(local.tzinfo).date():
+        return f"{local:%H:%M %Z}"
+    return f"{local.day} {local:%b %H:%M %Z}"

@@ -1,0 +1,192 @@
+"""An owner takes the machine, or one of its cards, back from guests."""
+
+from __future__ import annotations
+
+import math
+import os
+from datetime import datetime, time, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+import time_machine
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.models import Bid, LendingPause
+from deployments.remote.lending.pauses import find_eviction_grace_s, list_pauses
+from deployments.remote.lending.selectors import lending_of
+from deployments.remote.lending.services import pause_lending, resume_lending
+from dmsweb.cli.node.lending import count_seconds_until
+from node.machine.rules.gpus import Gpu
+from node.machine.rules.hardware import GpuUse
+from node.models import Node, Onboarding, Volume
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import Orchestrator
+from tests.unit.node.machines import StillProbe, usage
+from workers.probes.gpu_nvidia import GpuProcess
+from workers.probes.gpu_use import GpuLook
+from workers.runner.owner_watch import OwnerWatch
+
+pytestmark = pytest.mark.django_db
+GIB = world.GIB
+CARDS = [
+    Gpu(index=index, vendor="NVIDIA", model="RTX 4090", uuid=f"GPU-{index}", vram_bytes=24 * GIB)
+    for index in (0, 1)
+]
+
+
+def sweep(node):
+    for key in notices_give(node, timezone.now()):
+        deployment_advance(key)
+
+
+def take_back(node, **options):
+    pause_lending(node.identity, timezone.now(), evicts=True, **options)
+    sweep(node)
+
+
+def confirm_stop(guest, name):
+    world.ended(guest.row(name), "stopped", None)
+    deployment_advance(guest.key)
+
+
+def build_gpu_task(cards=1):
+    task = world.allocation()
+    task["resources"]["gpus"] = [{"vendor": "NVIDIA"}] * cards
+    return world.ensemble({"main": task})
+
+
+@pytest.fixture
+def gpu_guests(node, other, monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe(usage(gpus=tuple(map(GpuUse, CARDS)))))
+    Onboarding.objects.update(gpus=[card.document() for card in CARDS])
+    Node.objects.update(preferences={"interruptible": True})
+    guests = [Orchestrator(other, node, build_gpu_task(), key=letter * 64) for letter in "ab"]
+    for guest in guests:
+        guest.run("main")
+    return guests
+
+
+def list_evicted(node, guests):
+    sweep(node)
+    return [guest.row("main").stopping for guest in guests]
+
+
+def test_guests_leave_with_the_reason_and_own_work_stays(node, site):
+    site.run("two")
+    own = world.submit(node, world.make_owner(), world.ensemble({"own": world.allocation()}))
+    deployment_advance(own.pk)
+    world.started(own.allocations.get())
+
+    take_back(node, until=timezone.now() + timedelta(hours=3))
+
+    report = site.report()["two", 1]
+    assert report.interruption == "evicted" and "has taken it back until" in report.given_back
+    assert find_eviction_grace_s(site.row("two"), timezone.now()) == 60
+    assert find_eviction_grace_s(own.allocations.get(), timezone.now()) == math.inf
+    assert deployment_advance(own.pk) == "Running"
+    confirm_stop(site, "two")
+    assert site.job.outcome == "stopped"
+
+
+def test_guest_that_is_still_starting_leaves_too(node, site):
+    site.hold("two")
+    site.wish("run", "two").send()
+    take_back(node)
+    assert site.row("two").stopping
+
+
+def test_pause_ends_by_itself(node, site):
+    take_back(node, until=timezone.now() + timedelta(hours=3))
+    with time_machine.travel(timezone.now() + timedelta(hours=3, seconds=1)):
+        site.run("two")
+        assert list_pauses(timezone.now()) == [] and site.job.status == "Running"
+
+
+def test_pause_of_another_machine_evicts_nobody_here(node, site):
+    site.run("two")
+    second = Node.objects.create(name="second", peer_id="second", identity=world.make_owner("second"))
+    pause_lending(node.identity, timezone.now(), node=second, evicts=True)
+    sweep(node)
+    assert not site.row("two").stopping and not lending_of(node.identity).paused
+
+
+def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
+    workspace = world.allocation("service", executor="docker")
+    workspace["execution"] = {"type": "docker", "image": "lab", "keep_container": True}
+    guest = Orchestrator(other, node, world.ensemble({"lab": workspace}))
+    guest.run("lab")
+    Volume.objects.create(
+        node=node, owner=other, name="home", used_bytes=GIB, last_allocation=guest.row("lab").pk
+    )
+    take_back(node)
+    confirm_stop(guest, "lab")
+    assert [work.disk_bytes for work in lending_of(other).sleeping] == [GIB]
+
+    resume_lending(node.identity, timezone.now())
+    guest.start("lab")
+    assert (guest.row("lab").attempt, guest.row("lab").status, guest.row("lab").interruption) == (
+        2,
+        "pending",
+        None,
+    )
+
+
+def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node, other, gpu_guests):
+    watch, start, card = OwnerWatch(node), timezone.now(), gpu_guests[0].row("main").resources.gpus[0]
+    for second, used in ((0, [card]), (20, []), (30, [card]), (50, [card])):
+        watch.review(used, start + timedelta(seconds=second))
+    assert list_evicted(node, gpu_guests) == [False, False]
+
+    watch.review([card], start + timedelta(seconds=60))
+    assert list_evicted(node, gpu_guests) == [True, False]
+    watch.review([card], start + timedelta(seconds=70))
+    assert LendingPause.objects.get().until == start + timedelta(minutes=15, seconds=70)
+
+    confirm_stop(gpu_guests[0], "main")
+    gpu_guests[0].bid(2, "main")
+    assert [reason["check"] for reason in Bid.objects.latest("pk").reasons] == ["lending"]
+    without_gpu = Orchestrator(other, node, world.ensemble({"main": world.allocation()}), key="c" * 64)
+    without_gpu.run("main")
+    assert without_gpu.job.status == "Running"
+
+
+@pytest.mark.parametrize(
+    ("pid", "process", "is_use"),
+    [
+        pytest.param(1, GpuProcess(GIB, 4), False, id="desktop"),
+        pytest.param(1, GpuProcess(GIB, 40), True, id="game beside a training"),
+        pytest.param(1, GpuProcess(8 * GIB, 0), True, id="loaded model"),
+        pytest.param(2**30, GpuProcess(8 * GIB, 90), False, id="id of another namespace"),
+    ],
+)
+def test_only_real_use_counts(pid, process, is_use):
+    look = GpuLook([GpuUse(CARDS[0])], {CARDS[0].uuid: {os.getpid(): GpuProcess(9 * GIB, 60), pid: process}})
+    assert bool(look.find_cards_used_by_others({os.getpid()})) == is_use
+
+
+def test_own_work_evicts_the_newest_guest_and_waits_without_being_asked_to(node, gpu_guests):
+    own = world.submit(node, world.make_owner(), build_gpu_task())
+    assert deployment_advance(own.pk) == "Preparing"
+    assert list_evicted(node, gpu_guests) == [False, True]
+    confirm_stop(gpu_guests[1], "main")
+    assert deployment_advance(own.pk) == "Provisioning"
+
+
+@pytest.mark.parametrize(("cards", "preferences"), [(3, {"interruptible": True}), (1, {})])
+def test_own_work_evicts_nobody_in_vain_or_without_the_preference(node, gpu_guests, cards, preferences):
+    Node.objects.update(preferences=preferences)
+    assert deployment_advance(world.submit(node, world.make_owner(), build_gpu_task(cards)).pk) == "Failed"
+    assert list_evicted(node, gpu_guests) == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("until", "hours"), [(time(23), 3), (time(8), 11)], ids=["today", "after summer time began"]
+)
+def test_until_means_the_next_such_time(until, hours):
+    assert (
+        count_seconds_until(until, datetime(2027, 3, 27, 20, tzinfo=ZoneInfo("Europe/Berlin")))
+        == hours * 3600
+    )

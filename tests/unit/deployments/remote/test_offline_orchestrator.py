@@ -1,0 +1,125 @@
+"""A provider whose guest's site is offline, or which is off or suspended itself."""
+
+from __future__ import annotations
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.numbers import Numbers
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import jobs_left_alone
+from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.models import Bid, Job
+from deployments.remote.services.jobs import job_confirmed
+from node.models import Node, Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, so_far
+from tests.unit.deployments.billing.cost.conftest import machine
+
+__all__ = ["machine"]
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def guest(machine, site):
+    Peer.objects.create(did=site.site.did, version="0.5.0")
+    return site
+
+
+def sweep():
+    for key in jobs_left_alone(timezone.now()):
+        deployment_advance(key)
+
+
+def stay_on(machine, node, seconds):
+    machine.passes(seconds)
+    node.last_seen_at = timezone.now()
+    node.save(update_fields=["last_seen_at"])
+    sweep()
+
+
+def test_work_runs_for_seven_days_and_is_then_paused(machine, node, guest):
+    guest.run("two")
+    assert Bid.objects.get().bid["Terms"]["OfflineLimitSeconds"] == str(7 * DAY)
+    stay_on(machine, node, 7 * DAY - 1)
+    assert not guest.row("two").stopping
+
+    stay_on(machine, node, 2)
+    world.ended(guest.row("two"), "stopped", None)
+    deployment_advance(guest.key)
+    assert guest.job.shown == "sleeping" and guest.report()["two", 1].interruption == "site_offline"
+    guest.start("two")
+    assert guest.row("two").status == "pending"
+
+
+def test_limit_of_the_bid_outlasts_a_change_of_the_preference(machine, node, guest):
+    Node.objects.update(preferences={"offline_days": 2})
+    guest.run("two")
+    Node.objects.update(preferences={"offline_days": 0.5})
+    stay_on(machine, node, DAY)
+    assert not guest.row("two").stopping
+    stay_on(machine, node, DAY + 1)
+    assert guest.row("two").paused
+
+
+def test_site_of_an_earlier_release_keeps_three_hours(machine, node, guest):
+    Peer.objects.update(version="0.4.0")
+    guest.run("two")
+    stay_on(machine, node, 3 * HOUR + 1)
+    assert "was silent" in guest.job.failure
+
+
+def test_explicit_setting_holds_for_all_releases():
+    numbers = Numbers.from_environment({"DMS_JOB_ORPHANED_S": "120"})
+    assert numbers.job_orphaned_s == numbers.job_orphaned_earlier_s == 120
+
+
+def test_own_downtime_neither_counts_nor_resets_the_silence(machine, node, guest):
+    guest.run("two")
+    stay_on(machine, node, 6 * DAY)
+    machine.passes(30 * DAY)
+    sweep()  # before the first heartbeat
+    node_beat(node, timezone.now())
+    stay_on(machine, node, DAY - 1)
+    assert not guest.row("two").stopping
+    stay_on(machine, node, 2)
+    assert guest.row("two").paused
+
+
+def test_lease_ends_during_a_suspend(machine, node, guest):
+    guest.run("one", leased=True)
+    stay_on(machine, node, 1)
+    machine.passes(HOUR)
+    sweep()
+    assert guest.row("one").stopping
+
+
+@pytest.mark.parametrize(("share_s", "runs_s"), [(HOUR, HOUR), (0, 120)])
+def test_share_of_the_budget_counts_only_while_its_site_is_offline(machine, node, guest, share_s, runs_s):
+    guest.run("two")
+    for _ in range(3):
+        job_confirmed(Job.objects.get(), timezone.now(), budget_s=share_s)
+        stay_on(machine, node, runs_s - 1)
+    assert not guest.row("two").stopping
+    stay_on(machine, node, 2)
+    assert "share of the budget" in guest.report()["two", 1].given_back
+
+
+@pytest.mark.parametrize(
+    ("starting", "hours"), [(False, 2), (True, 10)], ids=["suspended", "only the site stopped"]
+)
+def test_suspended_hours_are_free(machine, node, guest, starting, hours):
+    guest.run("two")
+    stay_on(machine, node, HOUR)
+    machine.passes(8 * HOUR)
+    node_beat(node, timezone.now(), starting=starting)
+    stay_on(machine, node, HOUR)
+    assert so_far()[0] == hours * HOUR
+
+
+def test_end_right_after_a_resume_does_not_charge_the_suspend(machine, node, guest):
+    guest.run("two")
+    stay_on(machine, node, HOUR)
+    machine.passes(8 * HOUR)
+    guest.stop("two")
+    assert so_far()[0] == HOUR

@@ -1,0 +1,233 @@
+"""A site whose work is on a machine that is offline, was taken back, or has paused that work."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments import removal
+from deployments.access.open.routes import route_of
+from deployments.billing.cost.rules.spans import second
+from deployments.billing.cost.services.budgets import budget_set, compute_budget_share_s
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.services.checkpoints import list_due_checkpoints, store_checkpoint
+from deployments.lifecycle.sleep.services import deployment_wake
+from deployments.models import Deployment, Part
+from deployments.pages.listing import totals_of
+from deployments.remote.goodbye.services import record_goodbye
+from deployments.services.sleep import sleep_begin
+from deployments.services.stop import stop_ask
+from node.capability.rules.money import Money
+from node.models import Notice, Peer
+from node.peers.rules.delivery import Unreachable
+from tests.unit.deployments import world
+from tests.unit.deployments.billing.cost.books import DAY, HOUR, so_far
+from tests.unit.deployments.billing.cost.conftest import machine
+from tests.unit.deployments.played_site import again, asks, bids_in, reports, running, steps, submitted
+from workers.remote import logs
+from workers.tasks import monitor
+
+__all__ = ["machine"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+DIGEST = "c" * 64
+
+
+@pytest.fixture
+def release(machine):
+    return "0.5.0"
+
+
+@pytest.fixture(autouse=True)
+def limit(there):
+    there.terms = {"offline_limit_s": 7 * DAY}
+
+
+def switch_off(machine, there, seconds):
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 999
+    for passing in (60, seconds - 60):
+        machine.passes(passing)
+        for deployment in Deployment.objects.all():
+            asks(deployment)
+
+
+def switch_on(there):
+    there.other.failures = []
+    for deployment in Deployment.objects.all():
+        asks(deployment)
+
+
+def interrupt(there, deployment, interruption, **fields):
+    report = there.report(deployment.pk)
+    for instance in report["Allocations"]:
+        instance |= {
+            "status": "terminated",
+            "wanted": False,
+            "given_back": "taken back",
+            "execution_id": "first",
+        }
+        instance |= {"interruption": interruption, **fields}
+    reports(there, deployment, report)
+    there.status, states = "Completed", there.states
+    there.states = dict.fromkeys(states, "terminated")
+    deployment_advance(deployment.pk)
+    steps(deployment)
+    there.status, there.states = "Provisioning", states
+
+
+def place_again(deployment):
+    bids_in(deployment)
+    steps(deployment)
+
+
+def run_task(here, there, **fields):
+    task = world.allocation(
+        executor="docker", execution={"type": "docker", "image": "a"}, results=["out"], **fields
+    )
+    return running(here, there, allocations={"one": task})
+
+
+def list_sent_checkpoints(there, deployment):
+    return [wish.get("Checkpoint") for wish in there.jobs[deployment.pk].instances.values()]
+
+
+def test_work_waits_beyond_the_limit_and_says_for_what(machine, here, there):
+    deployment = running(here, there)
+    switch_off(machine, there, 30 * DAY)
+    name = deployment.allocations.get().node.name
+    assert again(deployment).reason.startswith(f"waiting for {name}, offline since 1")
+    assert totals_of(Deployment.objects.all(), {}) == {deployment.shown: 1} == {"queued": 1}
+    assert deployment.reason in route_of(deployment.pk, "one").refusal().detail
+
+    reports(there, deployment)
+    deployment_advance(deployment.pk)
+    assert (again(deployment).shown, deployment.reason, deployment.instances.count()) == ("Running", "", 1)
+
+
+def test_one_notice_names_all_work_and_one_the_return(machine, here, there, django_user_model):
+    here.root.user = django_user_model.objects.create(username="owner")
+    here.root.save()
+    for name in ("notebook", "training"):
+        running(here, there, metadata={"name": name})
+    switch_off(machine, there, 600)
+    monitor.troubles()
+    monitor.troubles()
+    switch_on(there)
+    monitor.troubles()
+    monitor.troubles()
+    offline, back = Notice.objects.filter(to=here.root).order_by("pk")
+    assert "notebook, training" in offline.text and back.kind == "back_online"
+
+
+def test_goodbye_shows_at_once_and_shortens_no_lease(machine, here, there):
+    waiting, leased = running(here, there), running(here, there, spec={"failure_recovery": "redeploy"})
+    record_goodbye(there.other.did, timezone.now())
+    reports(there, waiting)  # it was under way
+    assert deployment_advance(waiting.pk) == deployment_advance(leased.pk) == "Running"
+    assert again(waiting).waits_for_machine and leased.allocations.get().status == "running"
+
+
+def test_given_up_work_is_remembered_for_its_stored_limit(machine, here, there):
+    deployment = running(here, there)
+    switch_off(machine, there, 600)
+    stop_ask(deployment, "given up")
+    switch_off(machine, there, 600)
+    assert again(deployment).outcome == "unconfirmed"
+    removal.deployments_delete([deployment.pk], actor="")
+    machine.passes(6 * DAY)
+    assert removal.take_away(lambda key: None) == 0
+    machine.passes(DAY)
+    assert removal.take_away(lambda key: None) == 1
+
+
+def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, there):
+    service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "a"})
+    deployment = running(here, there, allocations={"one": service}, sleep_after="1h")
+    stop_ask(deployment, "idle")
+    sleep_begin(deployment, timezone.now())
+    there.status = "Completed"
+    deployment_advance(deployment.pk)
+    steps(deployment)
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 999
+
+    deployment_wake(deployment.pk, "a visitor")  # nobody knows yet that the site is off
+    deployment_advance(deployment.pk)
+    bids_in(deployment)
+    with pytest.raises(Refusal, match="offline since"):
+        deployment_wake(deployment.pk, "a visitor")
+    assert (again(deployment).shown, deployment.failure) == ("sleeping", "")
+
+
+def test_silent_hours_count_only_once_the_provider_reports_them(machine, here, there):
+    deployment, spans = running(here, there), [["one~1", 0, second(timezone.now()), None]]
+    reports(there, deployment, there.report(deployment.pk, Metered=spans))
+    switch_off(machine, there, 8 * HOUR)
+    assert so_far(given=False)[0] == 0
+    reports(there, deployment, there.report(deployment.pk, Metered=spans))
+    assert so_far(given=False)[0] == 8 * HOUR
+
+
+def test_paid_work_shares_the_rest_of_the_budget(machine, here, there):
+    for there.price in ("1", "3", ""):
+        running(here, there)
+    budget_set(here.root, Money.parse({"amount": "12", "currency": "EUR"}))
+    machine.passes(HOUR)
+    shares = [compute_budget_share_s(part, timezone.now()) for part in Part.objects.order_by("pk")]
+    assert shares == [pytest.approx(2 * HOUR), pytest.approx(2 * HOUR), None]
+
+
+@pytest.mark.parametrize(("retry", "status"), [(0, "Failed"), (1, "Updating")])
+def test_paused_task_runs_again_only_with_a_retry_and_begins_empty(here, there, retry, status):
+    deployment = run_task(here, there, retry=retry)
+    ended_at = (timezone.now() - timedelta(days=9)).isoformat()
+    interrupt(there, deployment, "site_offline", paused=True, ended_at=ended_at)
+    assert again(deployment).status == status and not list_due_checkpoints()
+    assert logs.due(timezone.now()) == [deployment.allocations.get().pk]
+
+
+def test_paused_service_continues(here, there):
+    deployment = running(here, there)
+    interrupt(there, deployment, "site_offline", paused=True)
+    place_again(deployment)
+    assert again(deployment).status == "Running"
+
+
+def test_evicted_task_waits_for_its_results_and_then_continues_with_them(here, there):
+    deployment = run_task(here, there)
+    interrupt(there, deployment, "evicted")
+    assert deployment.bid_requests.count() == 1 and "fetching the results" in again(deployment).reason
+
+    store_checkpoint(list_due_checkpoints().get(), DIGEST)
+    deployment_advance(deployment.pk)
+    place_again(deployment)
+    assert again(deployment).status == "Running" and list_sent_checkpoints(there, deployment) == [DIGEST]
+
+
+def test_checkpoint_goes_to_no_site_that_would_ignore_it(here, there):
+    deployment = run_task(here, there)
+    interrupt(there, deployment, "evicted")
+    store_checkpoint(list_due_checkpoints().get(), DIGEST)
+    Peer.objects.update(version="0.4.0", greeted_at=timezone.now())
+    deployment_advance(deployment.pk)
+    assert "checkpoint needs release 0.5.0" in str(again(deployment).reasons)
+
+
+def test_task_can_opt_out_of_its_results(here, there):
+    deployment = run_task(here, there, fresh_results=True)
+    interrupt(there, deployment, "evicted")
+    place_again(deployment)
+    assert again(deployment).status == "Running" and list_sent_checkpoints(there, deployment) == [None]
+    assert "fresh_results" not in str(there.committed)
+
+
+def test_evictions_use_up_no_placement_of_a_launch(here, there):
+    there.states = {"one": "pending"}
+    deployment = submitted(here)
+    for _ in range(5):
+        place_again(deployment)
+        interrupt(there, deployment, "evicted")
+    there.states = {"one": "running"}
+    place_again(deployment)
+    assert (again(deployment).status, deployment.instances.count()) == ("Running", 6)

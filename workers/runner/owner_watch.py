@@ -1,0 +1,32 @@
+"""Gives a GPU back to the owner of an interruptible machine when their own programs use it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.remote.lending.services import reclaim_gpus
+from node.machine.rules.gpu_state import make_gpu_key
+from node.machine.rules.gpus import Gpu
+from node.models import Node
+from node.selectors import onboarded
+
+
+class OwnerWatch:
+    """Remembers since when the owner has used each card of a node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._used_since: dict[str, datetime] = {}
+
+    def review(self, used: Iterable[Gpu], now: datetime) -> None:
+        """Take the cards that the owner uses at this moment, and reclaim those that are in use for long enough."""
+        self._used_since = {key: self._used_since.get(key, now) for key in map(make_gpu_key, used)}
+        # Samples are not exactly periodic, and a second must not cost the owner a whole period.
+        enough_s = NUMBERS.gpu_reclaim_after_s - 1
+        lasting = {
+            key for key, since in self._used_since.items() if (now - since).total_seconds() >= enough_s
+        }
+        if lasting and (offer := onboarded(self._node)):
+            reclaim_gpus(self._node, lasting.intersection(map(make_gpu_key, offer.gpus)), now)

@@ -1,0 +1,69 @@
+"""Makes a bundle of the results of an evicted task, and puts it into the container of its successor.
+
+The bundle has one entry for each path in `results`, named by its position. The successor's node takes the places from
+the ensemble, so the site that sent the results cannot choose where they land.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import PurePosixPath
+
+from django.conf import settings
+
+from deployments.models import Allocation
+from deployments.spec.formats.entries import ROOT, Entry, text_of
+from deployments.storage.files.services import results_left
+from node.workers.stopping import leave_if_stopping
+from workers.executors.order import Archive, ExecutionRequest, Inside
+from workers.storage.files.gathering import add_result, get_complete_archive
+from workers.storage.files.packing import Packing
+from workers.storage.files.store import Store
+from workers.storage.files.trees import archive
+
+
+def pack_checkpoint(instance: Allocation) -> tuple[str | None, str]:
+    """Return the digest of the last attempt's results, if it left any, and a sentence about what does not follow.
+
+    Raise Refusal unless this site has all of them.
+    """
+    left = results_left(instance)
+    results = get_complete_archive(instance, left)
+    if results is None or not any(left.places):
+        return None, "; ".join(["it left no results for the next attempt", *left.left_out])
+    packing = Packing(Store.of(settings.DMS_HOME.root, instance.owner.did), lambda size: leave_if_stopping())
+    for position, place in enumerate(left.places[: len(instance.declared.results)]):
+        if place:
+            add_result(packing, instance, results, place, str(position))
+    # Tools leave links to their own logs beside a checkpoint. Those must not cost the training.
+    skipped = "; ".join(packing.left_out)
+    return packing.finish().digest, skipped and f"the next attempt does not get all entries: {skipped}"
+
+
+def list_checkpoint_copies(
+    request: ExecutionRequest, store: Store, digest: str, paths: Sequence[str]
+) -> Iterator[tuple[str, Archive]]:
+    """Yield the copies that put a checkpoint at the `paths` of a task's results."""
+    mounted = [mount.destination for mount in request.mounts]
+    for position, path in enumerate(paths):
+        yield path, partial(_build_archive, store, digest, position, path, mounted)
+
+
+def _build_archive(
+    store: Store, digest: str, position: int, path: str, mounted: Sequence[str], inside: Inside
+) -> Iterator[bytes]:
+    destination = posixpath.normpath(posixpath.join(inside.working_directory, path))
+
+    def select_entries() -> Iterator[Entry]:
+        for entry in store.entries(digest):
+            top, _, below = entry.path.partition(b"/")
+            place = PurePosixPath(destination, text_of(below))
+            # A volume has its own files, and those may be newer.
+            if top == os.fsencode(str(position)) and not any(map(place.is_relative_to, mounted)):
+                yield replace(entry, path=below or ROOT)
+
+    return archive(store, digest, destination, inside, select_entries(), own=True)
