@@ -24,4 +24,4 @@ if __name__ == "__main__":
     try:
         execute_from_command_line(sys.argv)
     except Refusal as refusal:
-        sys.exit(refusal.told)
+        sys.exit(refusal.detail_with_hint)

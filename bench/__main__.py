@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.result import Result
-from capabilities.rules.garbage_collection import loading
+from capabilities.config.garbage_collection import pause_gc_while_loading
 
 FOLDER = Path(__file__).resolve().parent
 
@@ -48,7 +48,7 @@ def measure(name: str) -> list[Result]:
         os.environ["DMS_HOME"] = home
         # Benches load no rules into the machine's own namespace. The sites of a test-bed do not inherit this.
         os.environ["DMS_FIREWALL"] = "off"
-        with loading():  # as every process of a site does
+        with pause_gc_while_loading():  # as every process of a site does
             module = importlib.import_module(f"bench.{name.replace('-', '_')}")
         with engine():
             results: list[Result] = module.run()

@@ -19,10 +19,10 @@ import psutil
 
 from bench.result import Result
 from capabilities.anchor.rules.context import CapabilityContext
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import TokenList, issue, verify
+from capabilities.token.rules.tokens import TokenList, issue_token, verify_token
 from node.actors.rules.envelope import Envelope, compose
 from node.actors.rules.handle import Handle
 
@@ -57,11 +57,11 @@ class Parties:
         self.until_ns = self.now_ns + 3_600 * 1_000_000_000
         self.node, self.organisation = PrivateKey.generate(), PrivateKey.generate()
         self.unit, self.caller, self.actor = (PrivateKey.generate() for _ in range(3))
-        self.did, self.handle = did_of(self.node.public), Handle.of_key(self.node.public)
-        require = issue(
+        self.did, self.handle = encode_did_key(self.node.public), Handle.of_key(self.node.public)
+        require = issue_token(
             self.node,
             action="delegate",
-            subject=did_of(self.organisation.public),
+            subject=encode_did_key(self.organisation.public),
             capabilities=["/dms"],
             expires_ns=self.until_ns + 1,
         )
@@ -70,31 +70,31 @@ class Parties:
     def message(self) -> bytes:
         """Return a signed message with three tokens made for it alone."""
         unit, caller, actor = self.unit, self.caller, self.actor
-        first = issue(
+        first = issue_token(
             self.organisation,
             action="delegate",
-            subject=did_of(unit.public),
+            subject=encode_did_key(unit.public),
             capabilities=["/dms"],
             expires_ns=self.until_ns,
         )
-        second = issue(
+        second = issue_token(
             unit,
             action="delegate",
-            subject=did_of(caller.public),
+            subject=encode_did_key(caller.public),
             capabilities=["/dms/node"],
             expires_ns=self.until_ns,
             chain=first,
         )
-        third = issue(
+        third = issue_token(
             caller,
             action="invoke",
-            subject=did_of(actor.public),
+            subject=encode_did_key(actor.public),
             audience=self.did,
             capabilities=[BEHAVIOR],
             expires_ns=self.until_ns,
             chain=second,
         )
-        sender = Handle(actor.public, did_of(caller.public), actor.public.peer_id(), "user-1")
+        sender = Handle(actor.public, encode_did_key(caller.public), actor.public.peer_id(), "user-1")
         envelope = compose(
             to=self.handle,
             behavior=BEHAVIOR,
@@ -167,8 +167,8 @@ class Fuzzer:
 
     def _tokens(self, data: bytes) -> None:
         for token in TokenList.parse(data).tokens:
-            verify(token, now_ns=self._parties.now_ns)
-        TokenList.salvage(data)
+            verify_token(token, now_ns=self._parties.now_ns)
+        TokenList.parse_leniently(data)
 
     def _spoilt(self, data: bytes) -> bytes:
         draw = self._draw

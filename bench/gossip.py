@@ -28,8 +28,8 @@ os.environ.setdefault("DMS_MEMBER_VIEW_SWAP_S", "3600")
 from bench import hosts
 from bench.hosts import Site, Sites, bare, connected, ended, joined, until
 from bench.result import Result
-from capabilities.rules.garbage_collection import settled
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.garbage_collection import freeze_loaded_objects
+from capabilities.config.numbers import NUMBERS
 
 MANY, PER_S, LASTS_S = 40, 3.0, 20.0
 TWO_PER_S, TWO_S = 200.0, 30.0
@@ -63,7 +63,7 @@ async def _many(found: list[Any]) -> None:
             sites = await connected(Sites(Path(folder), nursery), MANY)
             await until(functools.partial(joined, sites), 120.0, 2.0)
             # A site has one host in a process: what forty are made of is not to be looked at again and again.
-            settled()
+            freeze_loaded_objects()
             await trio.sleep(3.0)  # the mesh is formed at the library's heartbeats
             sent: dict[bytes, tuple[float, int]] = {}
             for number in range(int(PER_S * LASTS_S)):
@@ -86,7 +86,7 @@ async def _many_bare(found: list[Any]) -> None:
         came: list[dict[bytes, float]] = [{} for _ in made]
         for number, (_, _, subscription, _) in enumerate(made):
             nursery.start_soon(_hear, subscription, came[number])
-        settled()
+        freeze_loaded_objects()
         await trio.sleep(5.0)
         sites = [Site(number, Path(), hosts.fresh_key()) for number in range(MANY)]
         sent: dict[bytes, tuple[float, int]] = {}

@@ -22,7 +22,7 @@ BAR = 1.5
 
 def run() -> list[Result]:
     """Measure once; the floor is the pause between two looks for whom to dial, at its longest."""
-    from capabilities.rules.numbers import NUMBERS
+    from capabilities.config.numbers import NUMBERS
 
     ours = ended(_healed)
     floor = NUMBERS.p2p_redial_backoff_max_s

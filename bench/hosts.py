@@ -24,9 +24,9 @@ from libp2p.network.exceptions import SwarmException
 from libp2p.peer.id import ID
 from libp2p.tools.anyio_service import background_trio_service
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose
 from node.actors.rules.handle import EMPTY, Handle
@@ -119,10 +119,10 @@ class Site:
     def envelope(self) -> bytes:
         """Return a hello, signed."""
         self.nonce += 1
-        token = tokens.issue(
+        token = tokens.issue_token(
             self.key,
             action="broadcast",
-            subject=did_of(self.key.public),
+            subject=encode_did_key(self.key.public),
             capabilities=["/broadcast"],
             topics=["/nunet"],
             expires_ns=time.time_ns() + 600 * 1_000_000_000,

@@ -20,7 +20,7 @@ from bench import deploy_50, deploy_one, idle, nomad
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
-from capabilities.rules.version import reaches
+from capabilities.rules.version import is_version_at_least
 from dmsweb.launch.assets import assets
 from dmsweb.testbed.release import unpack
 
@@ -44,7 +44,7 @@ def run() -> list[Result]:
             for site in sites:
                 site.onboard()
                 deploy_one.until_running(site)  # builds the image
-            task_bar = TIME_BAR if reaches(_read_version(folder / "code"), "0.4.0") else TASK_BAR
+            task_bar = TIME_BAR if is_version_at_least(_read_version(folder / "code"), "0.4.0") else TASK_BAR
             one = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
             fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
             task = _in_turns(sites, TASKS.rounds, _processor_ms)

@@ -28,7 +28,7 @@ from bench.open import host_and_cookie
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.support import versions
 from tests.support.require import require
 from tests.support.services import free_port, wait_for

@@ -19,7 +19,7 @@ else:
     ModelAdmin = admin.ModelAdmin
 
 
-def one_of(field: str, values: Iterable[str]) -> type[admin.SimpleListFilter]:
+def build_fixed_values_filter(field: str, values: Iterable[str]) -> type[admin.SimpleListFilter]:
     """Return a filter by fixed values. Django's own filter would read every row to find the values that occur."""
 
     class OneOf(admin.SimpleListFilter):

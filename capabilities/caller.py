@@ -5,23 +5,23 @@ from __future__ import annotations
 from typing import Any
 
 from capabilities.models import Identity
-from capabilities.services import identity_for_user, narrowed, remember
+from capabilities.services import apply_api_scope, enable_rights_cache, ensure_user_identity
 
 
-def identity_of(request: Any) -> Identity:
+def get_caller_identity(request: Any) -> Identity:
     """Return the identity of the request's user, limited by the scope of an API token. Read once per request."""
     identity: Identity | None = getattr(request, "dms_identity", None)
     if identity is None:
-        identity = request.dms_identity = remember(identity_for_user(request.user))
-        narrowed(identity, getattr(getattr(request, "auth", None), "scope", None))
+        identity = request.dms_identity = enable_rights_cache(ensure_user_identity(request.user))
+        apply_api_scope(identity, getattr(getattr(request, "auth", None), "scope", None))
     return identity
 
 
-def address_of(request: Any) -> str:
+def get_caller_address(request: Any) -> str:
     """Return the caller's IP address for the audit log."""
     return str(request.META.get("REMOTE_ADDR", ""))
 
 
-def source_of(request: Any) -> str:
+def detect_request_source(request: Any) -> str:
     """Return the source for the audit log: `cli` if the client names itself as the command line, else `rest`."""
     return "cli" if request.META.get("HTTP_USER_AGENT", "").startswith("dms-cli") else "rest"

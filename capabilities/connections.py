@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db import connection
 
 
-def disconnect() -> None:
+def close_database_connection() -> None:
     """Close this thread's connection to a database server before a long wait. The next query opens another one."""
     if connection.vendor != "sqlite" and not connection.in_atomic_block:
         connection.close()

@@ -62,7 +62,7 @@ class Identity(models.Model):
         return self.name or self.did
 
     @property
-    def shut_out(self) -> bool:
+    def is_disabled(self) -> bool:
         """Whether the identity belongs to a disabled account."""
         return self.user is not None and not self.user.is_active
 

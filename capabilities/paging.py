@@ -18,23 +18,23 @@ else:
     Rows = Paginator
 
 
-def rows_of(rows: QuerySet[Any], start: int, stop: int) -> list[Any]:
+def load_page_rows(rows: QuerySet[Any], start: int, stop: int) -> list[Any]:
     """Return the rows from `start` up to `stop` in the order of `rows`, in two queries."""
     keys = list(rows.values_list("pk", flat=True)[start:stop])
-    same = rows.order_by()
+    unfiltered = rows.order_by()
     # The keys are enough. With the other conditions, databases choose slower query plans.
-    same.query.where = WhereNode()
-    found = {row.pk: row for row in same.filter(pk__in=keys)}
-    return [found[key] for key in keys if key in found]
+    unfiltered.query.where = WhereNode()
+    rows_by_key = {row.pk: row for row in unfiltered.filter(pk__in=keys)}
+    return [rows_by_key[key] for key in keys if key in rows_by_key]
 
 
-def under(relation: str, fields: tuple[str, ...]) -> tuple[str, ...]:
+def prefix_related_fields(relation: str, fields: tuple[str, ...]) -> tuple[str, ...]:
     """Return the query names of `fields` on the related row `relation`."""
     return tuple(f"{relation}__{field}" for field in fields)
 
 
 class KeyPaginator(Rows):
-    """Django's paginator, with pages that `rows_of` reads."""
+    """Django's paginator, with pages that `load_page_rows` reads."""
 
     def page(self, number: int | str) -> Page[Any]:
         """Return the page with this number. Raises InvalidPage."""
@@ -43,4 +43,4 @@ class KeyPaginator(Rows):
         stop = start + self.per_page
         if stop + self.orphans >= self.count:
             stop = self.count
-        return Page(rows_of(self.object_list, start, stop), number, self)  # type: ignore[arg-type]
+        return Page(load_page_rows(self.object_list, start, stop), number, self)  # type: ignore[arg-type]

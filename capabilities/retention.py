@@ -18,15 +18,15 @@ from typing import Any
 from django.apps import apps
 from django.db.models import Count, Model, Q, QuerySet
 
-from capabilities.anchor.cleanup import anchors_prune
-from capabilities.rules.numbers import NUMBERS
+from capabilities.anchor.cleanup import prune_anchors
+from capabilities.config.numbers import NUMBERS
 
 logger = logging.getLogger(__name__)
 DELETE_AT_ONCE = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rule:
+class RetentionRule:
     """A limit on the rows of a table. `model` is app_label.Model; `why` explains the limit to people."""
 
     model: str
@@ -34,8 +34,8 @@ class Rule:
 
     def rows(self) -> QuerySet[Any]:
         """Return all rows of the table."""
-        found: type[Model] = apps.get_model(self.model)
-        return found._default_manager.all()
+        model: type[Model] = apps.get_model(self.model)
+        return model._default_manager.all()
 
     def sweep(self, now: datetime) -> int:
         """Delete the rows that the rule no longer keeps at `now`; return their number."""
@@ -43,19 +43,19 @@ class Rule:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stays(Rule):
+class KeepForeverRule(RetentionRule):
     """Keeps all rows: the table does not grow with time, or its rows are meant to stay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Follows(Rule):
+class CascadeRule(RetentionRule):
     """Keeps a row as long as its parent, whose deletion cascades. The model `parent` has rules of its own."""
 
     parent: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Aged(Rule):
+class MaxAgeRule(RetentionRule):
     """Keeps a row for `kept_s` seconds after the time in its field `moment`. Applies only to the rows in `only`."""
 
     moment: str
@@ -64,11 +64,11 @@ class Aged(Rule):
 
     def sweep(self, now: datetime) -> int:
         before = {f"{self.moment}__lt": now - timedelta(seconds=self.kept_s)}
-        return delete(self.rows().filter(self.only, **before).order_by(self.moment))
+        return delete_in_batches(self.rows().filter(self.only, **before).order_by(self.moment))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Newest(Rule):
+class MaxCountRule(RetentionRule):
     """Keeps the newest `most` rows of each parent (`per`), or of the whole table if `per` is empty.
 
     Newer rows have greater keys.
@@ -81,18 +81,20 @@ class Newest(Rule):
     def sweep(self, now: datetime) -> int:
         rows = self.rows().filter(self.only)
         if not self.per:
-            return self._cut(rows)
+            return self._delete_excess(rows)
         counted = rows.order_by().values(self.per).annotate(rows_of_it=Count("pk"))
-        many = counted.filter(rows_of_it__gt=self.most).values_list(self.per, flat=True)
-        return sum(self._cut(rows.filter(**{self.per: parent})) for parent in list(many))
+        parents_over_limit = counted.filter(rows_of_it__gt=self.most).values_list(self.per, flat=True)
+        return sum(
+            self._delete_excess(rows.filter(**{self.per: parent})) for parent in list(parents_over_limit)
+        )
 
-    def _cut(self, rows: QuerySet[Any]) -> int:
+    def _delete_excess(self, rows: QuerySet[Any]) -> int:
         first_gone = rows.order_by("-pk").values_list("pk", flat=True)[self.most : self.most + 1]
-        return sum(delete(rows.filter(pk__lte=key).order_by("pk")) for key in list(first_gone))
+        return sum(delete_in_batches(rows.filter(pk__lte=key).order_by("pk")) for key in list(first_gone))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Swept(Rule):
+class CustomSweepRule(RetentionRule):
     """Deletes rows with the function `by`, which takes the time and returns the number of deleted rows."""
 
     by: Callable[[datetime], int]
@@ -101,16 +103,16 @@ class Swept(Rule):
         return self.by(now)
 
 
-def delete(rows: QuerySet[Any]) -> int:
+def delete_in_batches(rows: QuerySet[Any]) -> int:
     """Delete the ordered rows in batches; return their number, without rows that were deleted by cascade."""
-    gone = 0
+    deleted = 0
     while keys := list(rows.values_list("pk", flat=True)[:DELETE_AT_ONCE]):
         rows.model._default_manager.filter(pk__in=keys).delete()
-        gone += len(keys)
-    return gone
+        deleted += len(keys)
+    return deleted
 
 
-def rules() -> Iterator[Rule]:
+def iter_retention_rules() -> Iterator[RetentionRule]:
     """Yield the rules of every installed app from `RULES` in its module `retention`."""
     for config in apps.get_app_configs():
         name = f"{config.name}.retention"
@@ -118,67 +120,71 @@ def rules() -> Iterator[Rule]:
             yield from import_module(name).RULES
 
 
-def sweep(now: datetime) -> dict[str, int]:
+def apply_retention_rules(now: datetime) -> dict[str, int]:
     """Apply every rule at `now`; return the number of deleted rows by model. If a rule fails, the others still run."""
-    gone: dict[str, int] = {}
-    for rule in rules():
+    deleted: dict[str, int] = {}
+    for rule in iter_retention_rules():
         try:
             count = rule.sweep(now)
         except Exception:
             logger.exception("the retention of %s failed; the next sweep tries again", rule.model)
             continue
         if count:
-            gone[rule.model] = gone.get(rule.model, 0) + count
-    if gone:
-        logger.info("retention: %s", ", ".join(f"{count} x {model}" for model, count in sorted(gone.items())))
-    return gone
+            deleted[rule.model] = deleted.get(rule.model, 0) + count
+    if deleted:
+        logger.info(
+            "retention: %s", ", ".join(f"{count} x {model}" for model, count in sorted(deleted.items()))
+        )
+    return deleted
 
 
 def _prune_anchors(now: datetime) -> int:
-    return anchors_prune()
+    return prune_anchors()
 
 
-RULES: list[Rule] = [
-    Stays(
+RULES: list[RetentionRule] = [
+    KeepForeverRule(
         model="capabilities.Identity",
         why="there is one for each person, node and peer that got rights here, and other rows belong to it",
     ),
-    Stays(model="capabilities.Context", why="people make them by hand, one for each key that they use"),
-    Aged(
+    KeepForeverRule(
+        model="capabilities.Context", why="people make them by hand, one for each key that they use"
+    ),
+    MaxAgeRule(
         model="capabilities.Anchor",
         why="an anchor stays until somebody removes it, or for some time after it has expired",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Swept(
+    CustomSweepRule(
         model="capabilities.Anchor",
         why="an anchor is deleted when the person who added it has lost the rights that it gives",
         by=_prune_anchors,
     ),
-    Aged(
+    MaxAgeRule(
         model="capabilities.Token",
         why="a token is kept for some time after it has expired",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="capabilities.AuditEntry",
         why="there is one for each invocation that changed something or was refused",
         moment="at",
         kept_s=NUMBERS.audit_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="capabilities.AuditSeal",
         why="a seal takes 24 bytes for each entry and outlives its entries, to tell expired entries from removed ones",
         moment="last_at",
         kept_s=NUMBERS.audit_kept_s + NUMBERS.audit_seals_longer_s,
     ),
-    Newest(
+    MaxCountRule(
         model="capabilities.AuditSeal",
         why="there is at most one a second, and never more than entries",
         most=NUMBERS.audit_entries_max,
     ),
-    Newest(
+    MaxCountRule(
         model="capabilities.AuditEntry",
         why="unknown sites can cause any number of refusals, so the number of entries is limited too",
         most=NUMBERS.audit_entries_max,

@@ -16,7 +16,7 @@ from capabilities.models import Anchor, AuditEntry, Identity, Token
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
-from capabilities.token.rules.token_format import key_parts
+from capabilities.token.rules.token_format import split_token_key
 
 CONTEXT = "dms"
 # Anchors are added and deleted, but never changed. These figures show whether any process did so since the last read.
@@ -27,21 +27,21 @@ STAMP = (
     "(SELECT SUM(id) FROM capabilities_anchor), "
     "(SELECT MAX(created_at) FROM capabilities_anchor)"
 )
-HELD_MAX = 4096
+PARSED_TOKENS_MAX = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class _Cached:
+class _CachedContext:
     stamp: tuple[Any, ...]
     context: CapabilityContext
 
 
 _lock = threading.Lock()
-_cached: dict[str, _Cached] = {}
+_cached: dict[str, _CachedContext] = {}
 _parsed: dict[int, tokens.Token] = {}
 
 
-def site_identity() -> Identity:
+def get_site_identity() -> Identity:
     """Return the identity of the site's first node. Raises Refusal before the site's first start."""
     identity = Identity.objects.filter(kind=Identity.Kind.NODE).order_by("pk").first()
     if identity is None:
@@ -54,7 +54,7 @@ def site_identity() -> Identity:
     return identity
 
 
-def site_context() -> CapabilityContext:
+def get_site_context() -> CapabilityContext:
     """Return the site's capability context. It is cached until any process adds or deletes an anchor."""
     with connection.cursor() as cursor:
         cursor.execute(STAMP)
@@ -64,21 +64,21 @@ def site_context() -> CapabilityContext:
         cached = _cached.get(CONTEXT)
     if cached is not None and cached.stamp == stamp:
         return cached.context
-    did = site_identity().did
-    context = _load(did)
+    did = get_site_identity().did
+    context = _load_site_context(did)
     with _lock:
-        _cached[CONTEXT] = _Cached(stamp, context)
+        _cached[CONTEXT] = _CachedContext(stamp, context)
     return context
 
 
-def forget() -> None:
+def clear_context_cache() -> None:
     """Clear the caches, because another database is in use."""
     with _lock:
         _cached.clear()
         _parsed.clear()
 
 
-def tokens_of(did: str) -> tuple[tokens.Token, ...]:
+def list_held_tokens(did: str) -> tuple[tokens.Token, ...]:
     """Return the valid tokens that this site issued to `did`, without those for use on other sites."""
     held = []
     rows = Token.objects.filter(subject=did, context="", revoked_at=None, expires_at__gt=timezone.now())
@@ -86,20 +86,20 @@ def tokens_of(did: str) -> tuple[tokens.Token, ...]:
         token = _parsed.get(pk)
         if token is None or token.subject != did:
             token = tokens.Token.parse(document)
-            if len(_parsed) >= HELD_MAX:
+            if len(_parsed) >= PARSED_TOKENS_MAX:
                 _parsed.clear()
             _parsed[pk] = token
         held.append(token)
     return tuple(held)
 
 
-def rows_of(key: str) -> QuerySet[Token]:
+def select_token_by_key(key: str) -> QuerySet[Token]:
     """Return a query for the token with this key (`issuer#subject#nonce`), if it was issued here."""
-    issuer, subject, nonce = key_parts(key)
+    issuer, subject, nonce = split_token_key(key)
     return Token.objects.filter(issuer=issuer, subject=subject, nonce=nonce)
 
 
-def revoked_words(did: str, capability: str) -> str:
+def describe_revocation(did: str, capability: str) -> str:
     """Return a sentence that says when the token of `did` for `capability` was revoked; empty if none was."""
     rows = Token.objects.filter(subject=did, context="", revoked_at__isnull=False).order_by("-revoked_at")
     for paths, at in rows.values_list("capabilities", "revoked_at")[:20]:
@@ -108,25 +108,25 @@ def revoked_words(did: str, capability: str) -> str:
     return ""
 
 
-def disabled_account(did: str) -> str:
+def find_disabled_username(did: str) -> str:
     """Return the name of the account that has this DID, if that account is disabled; else an empty text."""
     rows = Identity.objects.filter(did=did, user__is_active=False)
     return rows.values_list("user__username", flat=True).first() or ""
 
 
-def tokens_visible_to(identity: Identity, root: bool) -> QuerySet[Token]:
+def list_visible_tokens(identity: Identity, root: bool) -> QuerySet[Token]:
     """Return the tokens that `identity` may see: all for a root, else those that it received or issued."""
     rows = Token.objects.select_related("owner")
     return rows if root else rows.filter(Q(owner=identity) | Q(issuer=identity.did))
 
 
-def audit_visible_to(identity: Identity, root: bool) -> QuerySet[AuditEntry]:
+def list_visible_audit_entries(identity: Identity, root: bool) -> QuerySet[AuditEntry]:
     """Return the audit entries that `identity` may see: all for a root, else those of its own invocations."""
     rows = AuditEntry.objects.all()
     return rows if root else rows.filter(actor=identity.did)
 
 
-def anchors_in(rows: QuerySet[Anchor]) -> Anchors:
+def parse_anchor_rows(rows: QuerySet[Anchor]) -> Anchors:
     """Return the anchors that the rows hold."""
     lists: dict[str, list[tokens.Token]] = {Anchor.Kind.REQUIRE: [], Anchor.Kind.PROVIDE: []}
     roots: set[str] = set()
@@ -143,12 +143,12 @@ def anchors_in(rows: QuerySet[Anchor]) -> Anchors:
     return Anchors(frozenset(roots), require, provide, revoked)
 
 
-def _load(did: str) -> CapabilityContext:
+def _load_site_context(did: str) -> CapabilityContext:
     rows = Anchor.objects.filter(context=CONTEXT)
     # For revocations, the keys are enough; reading the tokens would take much longer.
     keys: dict[str, set[str]] = {Anchor.Kind.REVOKE: set(), Anchor.Kind.ENDED: set()}
     for kind, key in rows.filter(kind__in=list(keys)).values_list("kind", "key"):
         keys[kind].add(key)
     revoked, ended = keys[Anchor.Kind.REVOKE], frozenset(keys[Anchor.Kind.ENDED])
-    held = anchors_in(rows.exclude(kind=Anchor.Kind.REVOKE)).without_revoked(revoked)
+    held = parse_anchor_rows(rows.exclude(kind=Anchor.Kind.REVOKE)).without_revoked(revoked)
     return CapabilityContext(did, held.roots, held.require, held.provide, revoked, ended=ended)

@@ -12,9 +12,9 @@ from django.db.models import QuerySet
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.safestring import SafeString
 
-from capabilities.admin import ReadOnlyAdmin, one_of
-from capabilities.caller import identity_of
-from capabilities.paging import under
+from capabilities.admin import ReadOnlyAdmin, build_fixed_values_filter
+from capabilities.caller import get_caller_identity
+from capabilities.paging import prefix_related_fields
 from deployments.access.subnet import admin as _subnet  # noqa: F401
 from deployments.billing.cost import admin as _cost  # noqa: F401
 from deployments.billing.usage import admin as _usage  # noqa: F401
@@ -105,7 +105,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
     list_display = ["name", "short", "status_shown", "owner", "orchestrator", "created_at", "reason"]
     list_filter = ["status", "only_tasks"]
     list_select_related = ["owner", "orchestrator"]
-    list_left_out = (*DOCUMENTS, *under("orchestrator", NODE_DOCUMENTS))
+    list_left_out = (*DOCUMENTS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
     search_fields = ["name", "id", "owner__name"]
     actions = ["shut_down", "delete_ended"]
     change_form_template = "admin/deployment.html"
@@ -116,7 +116,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may deploy."""
-        return may(identity_of(request), NEW)
+        return may(get_caller_identity(request), NEW)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Deploy with the form and the editor that all people use."""
@@ -172,7 +172,7 @@ class VersionAdmin(ReadOnlyAdmin):
 
     list_display = ["deployment", "number", "author", "note", "created_at"]
     list_select_related = ["deployment"]
-    list_left_out = ("source", "ensemble", *under("deployment", DOCUMENTS))
+    list_left_out = ("source", "ensemble", *prefix_related_fields("deployment", DOCUMENTS))
     ordering = ["-created_at", "id"]
     search_fields = ["deployment__name", "deployment__id"]
 
@@ -189,8 +189,12 @@ class UpdateAdmin(ReadOnlyAdmin):
     list_filter = ["state"]
     list_select_related = ["deployment", "version", "previous"]
     list_left_out = (
-        *under("deployment", DOCUMENTS),
-        *(name for side in ("version", "previous") for name in under(side, ("source", "ensemble"))),
+        *prefix_related_fields("deployment", DOCUMENTS),
+        *(
+            name
+            for side in ("version", "previous")
+            for name in prefix_related_fields(side, ("source", "ensemble"))
+        ),
     )
     ordering = ["-created_at", "id"]
     search_fields = ["deployment__name", "deployment__id"]
@@ -236,9 +240,18 @@ class AllocationAdmin(ReadOnlyAdmin):
         "started_at",
         "ended_at",
     ]
-    list_filter = [Instances, "status", one_of("executor", EXECUTORS), one_of("type", tuple(AllocationType))]
+    list_filter = [
+        Instances,
+        "status",
+        build_fixed_values_filter("executor", EXECUTORS),
+        build_fixed_values_filter("type", tuple(AllocationType)),
+    ]
     list_select_related = ["deployment", "node"]
-    list_left_out = ("spec", *under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
+    list_left_out = (
+        "spec",
+        *prefix_related_fields("deployment", DOCUMENTS),
+        *prefix_related_fields("node", NODE_DOCUMENTS),
+    )
     ordering = ["-created_at", "id"]
     search_fields = ["id", "name"]
     actions = ["restart", "stop"]
@@ -273,10 +286,10 @@ class DeploymentEventAdmin(ReadOnlyAdmin):
     """Timelines of deployments."""
 
     list_display = ["at", "deployment", "kind", "text", "actor"]
-    list_filter = [one_of("kind", tuple(EventKind))]
+    list_filter = [build_fixed_values_filter("kind", tuple(EventKind))]
     ordering = ["-at", "-id"]
     list_select_related = ["deployment"]
-    list_left_out = under("deployment", DOCUMENTS)
+    list_left_out = prefix_related_fields("deployment", DOCUMENTS)
     search_fields = ["text"]
 
 
@@ -441,7 +454,7 @@ class QueueGroupAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may set weights."""
-        return may(identity_of(request), SET_WEIGHT)
+        return may(get_caller_identity(request), SET_WEIGHT)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the queue and the weights, with the form that sets them."""
@@ -465,7 +478,7 @@ class QuotaAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may set limits."""
-        return may(identity_of(request), SET_QUOTA)
+        return may(get_caller_identity(request), SET_QUOTA)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the limits and the use of all accounts, with the form that sets them."""

@@ -14,8 +14,8 @@ from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import identity_of, source_of
-from capabilities.paging import under
+from capabilities.caller import detect_request_source, get_caller_identity
+from capabilities.paging import prefix_related_fields
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.selectors import Publication, publications
 from deployments.lifecycle.change.api import UpdateSerializer
@@ -245,7 +245,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
 
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
-        succession = succession_of(row, identity_of(self.context["request"]))
+        succession = succession_of(row, get_caller_identity(self.context["request"]))
         return asdict(succession) if succession else None
 
     @shaped
@@ -343,8 +343,8 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     def get_queryset(self) -> QuerySet[Deployment]:
         """Return the deployments that the caller may see; lists leave out the long columns."""
-        rows = visible_to(identity_of(self.request)).select_related("owner", "orchestrator")
-        left_out = (*UNLISTED, *under("orchestrator", NODE_DOCUMENTS))
+        rows = visible_to(get_caller_identity(self.request)).select_related("owner", "orchestrator")
+        left_out = (*UNLISTED, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
         if self.action != "list":
             return rows
         if not self.request.query_params.get("series"):
@@ -363,10 +363,10 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     def get_object(self) -> Deployment:
         """Return the deployment of the address."""
-        deployment = deployment_get(identity_of(self.request), self.key)
+        deployment = deployment_get(get_caller_identity(self.request), self.key)
         # A program that polls is no person who looks.
-        if self.action == "retrieve" and source_of(self.request) == "cli":
-            look_note(identity_of(self.request), deployment)
+        if self.action == "retrieve" and detect_request_source(self.request) == "cli":
+            look_note(get_caller_identity(self.request), deployment)
         return deployment
 
     def made(self, members: Members, result: Members) -> tuple[str, bool]:
@@ -422,4 +422,4 @@ class EventViewSet(Exported, viewsets.ReadOnlyModelViewSet[DeploymentEvent]):
 
     def get_queryset(self) -> QuerySet[DeploymentEvent]:
         """Return the timeline lines that the caller may see."""
-        return events_visible_to(identity_of(self.request))
+        return events_visible_to(get_caller_identity(self.request))

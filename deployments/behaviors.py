@@ -10,9 +10,9 @@ from django.db.models.fields.json import KeyTextTransform
 from django.db.models.lookups import Exact
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments import gate, messages, outside
 from deployments.access.logs.query import LogQuery
 from deployments.access.open.publishing import publications_coming
@@ -154,7 +154,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
     ):
         text = getattr(request, name)
         if text:
-            rows = rows.filter(**{lookup: point(name, text, call.now)})
+            rows = rows.filter(**{lookup: parse_time_or_span(name, text, call.now)})
     page = list(rows.values_list("pk", "status", "outcome")[request.offset : request.offset + request.limit])
     return messages.DeploymentListResponse(
         deployments={key: status for key, status, _ in page},

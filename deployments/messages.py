@@ -7,7 +7,7 @@ from typing import Any, Literal, TypedDict
 
 from pydantic import Field, ValidationInfo, field_validator
 
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments.access.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
 from deployments.lifecycle.chain.rules import AFTER_MAX
@@ -280,8 +280,8 @@ class DeploymentLogsRequest(Message):
         return LogQuery(
             stream=stream,
             tail=self.tail,
-            since=point("Since", self.since, now) if self.since else None,
-            until=point("Until", self.until, now) if self.until else None,
+            since=parse_time_or_span("Since", self.since, now) if self.since else None,
+            until=parse_time_or_span("Until", self.until, now) if self.until else None,
             search=self.search,
             ignore_case=self.ignore_case,
             context=self.context,

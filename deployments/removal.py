@@ -15,7 +15,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.publishing import publications_end
 from deployments.billing.usage.services import usage_keep
 from deployments.lifecycle.chain.selectors import open_waits

@@ -4,8 +4,15 @@ from __future__ import annotations
 
 from django.db.models import Exists, OuterRef, Q
 
-from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import (
+    CascadeRule,
+    CustomSweepRule,
+    KeepForeverRule,
+    MaxAgeRule,
+    MaxCountRule,
+    RetentionRule,
+)
 from deployments.access.exec.services import execs_forget
 from deployments.access.open.token.services import tokens_forget
 from deployments.access.open.visits import visits_forget
@@ -21,227 +28,247 @@ from deployments.rules.states import TRANSFER_OPEN
 from deployments.storage.transfer.incoming import incoming_forget
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
-RULES: list[Rule] = [
-    Swept(model="deployments.Array", why="deleted as long after its end as a deployment", by=arrays_forget),
-    Follows(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
-    Swept(
+RULES: list[RetentionRule] = [
+    CustomSweepRule(
+        model="deployments.Array", why="deleted as long after its end as a deployment", by=arrays_forget
+    ),
+    CascadeRule(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
+    CustomSweepRule(
         model="deployments.Deployment",
         why="deleted some time after its end, as if by hand",
         by=deployments_forget,
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Allocation",
         why="one for each allocation of the ensemble, and each place that it has had",
         parent="deployments.Deployment",
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.AllocationAttempt",
         why="the newest attempts of each allocation, which limits one that restarts for ever",
         per="allocation",
         most=NUMBERS.attempts_max,
         only=Q(ended_at__isnull=False),
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.BidRequest",
         why="the newest bidding rounds of each deployment, beside those whose bids give the price of what runs",
         per="deployment",
         most=NUMBERS.deployment_rounds_max,
         only=Q(~Exists(_PLACED), deployment__isnull=False),
     ),
-    Aged(
+    MaxAgeRule(
         model="deployments.BidRequest",
         why="requests of other sites are deleted soon after their bids have expired",
         moment="created_at",
         kept_s=NUMBERS.bid_requests_kept_s,
         only=Q(deployment__isnull=True),
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.BidRequest",
         why="the newest requests of each site, which limits one that asks all day",
         per="site",
         most=NUMBERS.bid_requests_kept_of_site,
         only=Q(deployment__isnull=True),
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.Version",
         why="the newest versions of each deployment, and those that an instance, an update or a rollback needs",
         by=versions_forget,
     ),
-    Follows(model="deployments.Update", why="at most one for each version", parent="deployments.Deployment"),
-    Follows(
+    CascadeRule(
+        model="deployments.Update", why="at most one for each version", parent="deployments.Deployment"
+    ),
+    CascadeRule(
         model="deployments.Part",
         why="one for each other site whose bids have won",
         parent="deployments.Deployment",
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Sharing",
         why="one for each person with whom the owner shares a deployment",
         parent="deployments.Deployment",
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Job",
         why="one for each deployment that another site orchestrates",
         parent="deployments.Deployment",
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Bid",
         why="one for each node and ensemble node of a bid request",
         parent="deployments.BidRequest",
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.DeploymentEvent",
         why="the newest lines of each timeline, until its deployment is deleted",
         per="deployment",
         most=NUMBERS.deployment_events_max,
     ),
     # This counts samples, so it comes before the rule that deletes them.
-    Swept(
+    CustomSweepRule(
         model="deployments.UsageHour",
         why="one for each deployment, node and hour of the last months",
         by=usage_sweep,
     ),
-    Aged(
+    MaxAgeRule(
         model="deployments.Sleep",
         why="one for each sleep of a deployment and each of its nodes, until some months after its end",
         moment="ended_at",
         kept_s=NUMBERS.event_retention_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="deployments.TrafficHour",
         why="one for each service, token and hour of the last week",
         moment="hour",
         kept_s=NUMBERS.allocation_samples_kept_s,
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.AllocationSample",
         why="every sample for a day, then one in some minutes for a week",
         by=samples_forget,
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.Allocation",
         why="the newest replaced instances of each allocation, which limits one that moves for ever",
         by=replaced_forget,
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.ExecSession",
         why="unused tickets are deleted within minutes, ended sessions after some months",
         by=execs_forget,
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.ExecSession",
         why="the newest sessions of each allocation, which limits a script that runs commands all day",
         per="allocation",
         most=NUMBERS.exec_sessions_kept,
         only=Q(ended_at__isnull=False),
     ),
-    Follows(
+    CascadeRule(
         model="deployments.SshLogin",
         why="one for each person, token and user, while the attempt runs",
         parent="deployments.Allocation",
     ),
-    Stays(
+    KeepForeverRule(
         model="deployments.WebAddress",
         why="one for each port that somebody opened; nobody else may get the name, because browsers keep data for it",
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.Visit",
         why="unused tickets are deleted within minutes, visits two weeks after they began",
         by=visits_forget,
     ),
-    Swept(model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget),
-    Follows(model="deployments.Hook", why="at most one for each deployment", parent="deployments.Deployment"),
-    Newest(
+    CustomSweepRule(
+        model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget
+    ),
+    CascadeRule(
+        model="deployments.Hook", why="at most one for each deployment", parent="deployments.Deployment"
+    ),
+    MaxCountRule(
         model="deployments.HookCall",
         why="the newest settled calls of each hook",
         per="hook",
         most=NUMBERS.hook_calls_kept,
         only=Q(due_at=None),
     ),
-    Newest(
+    MaxCountRule(
         model="deployments.HookCall",
         why="the newest calls that wait, because one version answers them all",
         per="hook",
         most=NUMBERS.hook_calls_kept,
         only=Q(due_at__isnull=False),
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Subnet", why="at most one for each deployment", parent="deployments.Deployment"
     ),
-    Follows(
+    CascadeRule(
         model="deployments.Router",
         why="one for each node in a private network, until the deployment ends",
         parent="deployments.Deployment",
     ),
-    Follows(
+    CascadeRule(
         model="deployments.SubnetClient",
         why="one for each connected computer, while its person may use the deployment",
         parent="deployments.Deployment",
     ),
-    Aged(
+    MaxAgeRule(
         model="deployments.Transfer",
         why="one for each copy of a volume, until some months after its end",
         moment="changed_at",
         kept_s=NUMBERS.event_retention_s,
         only=~Q(state__in=sorted(TRANSFER_OPEN)),
     ),
-    Stays(model="deployments.Dataset", why="one for each name under which a person has published a volume"),
-    Stays(
+    KeepForeverRule(
+        model="deployments.Dataset", why="one for each name under which a person has published a volume"
+    ),
+    KeepForeverRule(
         model="deployments.DatasetVersion",
         why="at most `dataset_versions_max` for each, until they are withdrawn",
     ),
-    Stays(model="deployments.DatasetCopy", why="one for each machine that has a version, with which it goes"),
-    Stays(
+    KeepForeverRule(
+        model="deployments.DatasetCopy", why="one for each machine that has a version, with which it goes"
+    ),
+    KeepForeverRule(
         model="deployments.Wait", why="a few for each deployment or array that has waited, with which they go"
     ),
-    Stays(model="deployments.VolumeBackup", why="at most one for each volume, with which it goes"),
-    Swept(
+    KeepForeverRule(model="deployments.VolumeBackup", why="at most one for each volume, with which it goes"),
+    CustomSweepRule(
         model="node.Volume",
         why="a half-made copy is deleted a day after its site last worked on it",
         by=incoming_forget,
     ),
-    Stays(
+    KeepForeverRule(
         model="deployments.Schedule",
         why="at most `schedules_max_count` for each person, and hours of services",
     ),
-    Follows(
+    CascadeRule(
         model="deployments.ScheduleRun",
         why="each new run deletes those before the newest `schedule_runs_kept`",
         parent="deployments.Schedule",
     ),
-    Stays(model="deployments.QueueGroup", why="one for each person and team that has used the site"),
-    Stays(model="deployments.PriceLimit", why="one for each person who has set a limit"),
-    Stays(
+    KeepForeverRule(
+        model="deployments.QueueGroup", why="one for each person and team that has used the site"
+    ),
+    KeepForeverRule(model="deployments.PriceLimit", why="one for each person who has set a limit"),
+    KeepForeverRule(
         model="deployments.Budget",
         why="one for each person or team and currency that an operator has limited",
     ),
-    Swept(
+    CustomSweepRule(
         model="deployments.Charge",
         why="one for each run of an instance for or on another site, for two years",
         by=charges_forget,
     ),
-    Aged(
+    MaxAgeRule(
         model="deployments.Contract",
         why="signed contracts are kept for ever, and proposals until some months after their end",
         moment="ends_at",
         kept_s=NUMBERS.event_retention_s,
         only=Q(signed=False),
     ),
-    Stays(
+    KeepForeverRule(
         model="deployments.Statement",
         why="kept for ever on purpose: about one for each site, direction and month",
     ),
-    Stays(model="deployments.AcceptedSite", why="one for each person and each site that they accept"),
-    Stays(model="deployments.OwnMachinesRule", why="one for each person and team that has chosen it"),
-    Stays(model="deployments.LendingPause", why="at most one for the site, each machine and each GPU"),
-    Stays(model="deployments.Quota", why="one for each person with their own limit"),
-    Stays(model="deployments.VmImage", why="at most `vm_images_max_count`"),
-    Stays(model="deployments.Secret", why="at most `secrets_max_count` for each person and team"),
-    Follows(
+    KeepForeverRule(
+        model="deployments.AcceptedSite", why="one for each person and each site that they accept"
+    ),
+    KeepForeverRule(
+        model="deployments.OwnMachinesRule", why="one for each person and team that has chosen it"
+    ),
+    KeepForeverRule(
+        model="deployments.LendingPause", why="at most one for the site, each machine and each GPU"
+    ),
+    KeepForeverRule(model="deployments.Quota", why="one for each person with their own limit"),
+    KeepForeverRule(model="deployments.VmImage", why="at most `vm_images_max_count`"),
+    KeepForeverRule(model="deployments.Secret", why="at most `secrets_max_count` for each person and team"),
+    CascadeRule(
         model="deployments.AllocationSecrets",
         why="one for each allocation that has had secrets",
         parent="deployments.Allocation",
     ),
-    Stays(
+    KeepForeverRule(
         model="deployments.AllocationTombstone",
         why="kept for ever on purpose: under 1 KiB for each allocation that was started and deleted",
     ),

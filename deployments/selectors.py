@@ -10,12 +10,12 @@ from typing import NotRequired, TypedDict, TypeVar
 from django.db.models import Exists, Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.paging import under
-from capabilities.people.naming import called, owner_called
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.paging import prefix_related_fields
+from capabilities.people.naming import filter_by_owned_name, find_owner_filter
+from capabilities.people.services import describe_team_denial, list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to, sees_all
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.lifecycle.rights.rules import Rights, feels_rights
 from deployments.lifecycle.rights.services import tight_warnings
 from deployments.lifecycle.version.selectors import readable
@@ -56,9 +56,9 @@ Row = TypeVar("Row", Deployment, Allocation)
 def visible_to(identity: Identity) -> QuerySet[Deployment]:
     """Return the deployments that an identity may see: its own, its teams' and shared ones, or all."""
     rows = Deployment.objects.filter(delete_wanted=False)
-    if only := bound_to(identity):
+    if only := get_scoped_deployment_id(identity):
         rows = rows.filter(pk=only)
-    return rows if sees_all(identity) else rows.filter(_of(identity, "owner"))
+    return rows if can_see_all_deployments(identity) else rows.filter(_of(identity, "owner"))
 
 
 def listed_for(identity: Identity, series: str = "") -> QuerySet[Deployment]:
@@ -95,7 +95,7 @@ def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
     `deployment` is the prefix that leads to the deployment. The filter uses one column if nothing is shared.
     """
     found = Q(**{owner: identity})
-    if teams := team_ids(identity):
+    if teams := list_team_ids(identity):
         found |= Q(**{f"{deployment}team__in": teams})
     if shared := levels_of(identity):
         found |= Q(**{f"{deployment}pk__in": list(shared)})
@@ -107,21 +107,21 @@ def allocations_visible_to(identity: Identity) -> QuerySet[Allocation]:
     # Excluding the few deployments that are being deleted is faster than joining the deployment of every row.
     # Usually there are none, and then `Exists` spares the database a lookup for each row.
     rows = Allocation.objects.exclude(Exists(_deleted()), deployment__in=_deleted())
-    if only := bound_to(identity):
+    if only := get_scoped_deployment_id(identity):
         rows = rows.filter(deployment_id=only)
-    return rows if sees_all(identity) else rows.filter(_of(identity, "owner", "deployment__"))
+    return rows if can_see_all_deployments(identity) else rows.filter(_of(identity, "owner", "deployment__"))
 
 
 def bid_requests_visible_to(identity: Identity) -> QuerySet[BidRequest]:
     """Return the bid requests of the deployments that an identity may see, and received ones if it may see all."""
     mine = Q(deployment__in=visible_to(identity).values("pk"))
-    whole = sees_all(identity) and not bound_to(identity)
+    whole = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
     return BidRequest.objects.filter(mine | Q(deployment=None) if whole else mine)
 
 
 def events_visible_to(identity: Identity) -> QuerySet[DeploymentEvent]:
     """Return the timeline lines that an identity may see: those of its deployments, or all if it may see all."""
-    if sees_all(identity) and not bound_to(identity):
+    if can_see_all_deployments(identity) and not get_scoped_deployment_id(identity):
         return DeploymentEvent.objects.exclude(deployment__in=_deleted())
     return DeploymentEvent.objects.filter(deployment__in=visible_to(identity).values("pk"))
 
@@ -133,13 +133,13 @@ def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
     other people's lines, so only their latest deployments and latest unfinished deployments count.
     """
     rows = events_visible_to(identity)
-    if not sees_all(identity) or bound_to(identity):
+    if not can_see_all_deployments(identity) or get_scoped_deployment_id(identity):
         mine = listed_for(identity)
         latest = mine.order_by("-updated_at").values_list("pk", flat=True)
         keys = {*latest[:LATEST], *latest.filter(status__in=states.UNFINISHED)[:LATEST]}
         rows = DeploymentEvent.objects.filter(deployment_id__in=keys)
     rows = rows.exclude(kind=EventKind.PROGRESS).select_related("deployment")
-    return list(rows.defer(*under("deployment", UNLISTED)).order_by("-at", "-id")[:count])
+    return list(rows.defer(*prefix_related_fields("deployment", UNLISTED)).order_by("-at", "-id")[:count])
 
 
 def _deleted() -> QuerySet[Deployment, str]:
@@ -149,19 +149,19 @@ def _deleted() -> QuerySet[Deployment, str]:
 def tombstones_visible_to(identity: Identity) -> QuerySet[AllocationTombstone]:
     """Return the tombstones that an identity may see: those of its own allocations, or all if it may see all."""
     rows = AllocationTombstone.objects.all()
-    if only := bound_to(identity):
+    if only := get_scoped_deployment_id(identity):
         rows = rows.filter(deployment_id=only)
-    return rows if sees_all(identity) else rows.filter(owner_did=identity.did)
+    return rows if can_see_all_deployments(identity) else rows.filter(owner_did=identity.did)
 
 
 def exec_sessions_visible_to(identity: Identity) -> QuerySet[ExecSession]:
     """Return the exec sessions that an identity may see: its own and those in its allocations, or all."""
     rows = ExecSession.objects.select_related("owner", "allocation", "volume")
-    if only := bound_to(identity):
+    if only := get_scoped_deployment_id(identity):
         rows = rows.filter(allocation__deployment_id=only)
     return (
         rows
-        if sees_all(identity)
+        if can_see_all_deployments(identity)
         else rows.filter(Q(owner=identity) | _of(identity, "allocation__owner", "allocation__deployment__"))
     )
 
@@ -192,7 +192,7 @@ def _find(identity: Identity, key: str) -> Deployment | None:
         if len(begun) > 1:
             raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
         return begun[0]
-    named = called(rows, identity, key, what="deployments").order_by("-created_at")
+    named = filter_by_owned_name(rows, identity, key, what="deployments").order_by("-created_at")
     live = serving(named.filter(HOLDS_NAME)[:LATEST])
     if len(live) > 1:
         raise _ambiguous(f"named {key} have not ended", live)
@@ -229,7 +229,7 @@ def _not_found(identity: Identity, key: str) -> Refusal:
         f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} ps --all lists them"
     )
     own = Array.objects.filter(Q(name=key) | _id_begins(key), owner=identity)
-    if not bound_to(identity) and own.exists():
+    if not get_scoped_deployment_id(identity) and own.exists():
         refusal.hint = f"that is an array; {DMS} array --help lists the commands for it"
     return refusal
 
@@ -244,21 +244,23 @@ def allocation_get(identity: Identity, key: str, name: str, to: str, *, replaced
     if head and not name:
         mine = Q(allocations__name=tail.partition("~")[0].rpartition(".")[2]) | Q(allocations=None)
         certain = visible_to(identity).filter(_id_begins(head) | (Q(owner=identity, name=head) & mine))
-        if certain.exists() or (owner_called(head) is None and _find(identity, key) is None):
+        if certain.exists() or (find_owner_filter(head) is None and _find(identity, key) is None):
             key, name = head, tail
     return allocation_of(deployment_get(identity, key, to), name, replaced=replaced)
 
 
 def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
     """Return why `identity` may not invoke `path` on a deployment that it sees, empty when it may."""
-    if deployment.owner_id == identity.pk or sees_all(identity):
+    if deployment.owner_id == identity.pk or can_see_all_deployments(identity):
         return ""
     level = levels_of(identity).get(deployment.pk)
     if deployment.team_id is None and level is None:
         return f"{deployment.owner} does not share it"
     if level is not None and level.covers(path):
         return ""
-    if deployment.team_id is None or (level is not None and deployment.team_id not in team_ids(identity)):
+    if deployment.team_id is None or (
+        level is not None and deployment.team_id not in list_team_ids(identity)
+    ):
         return f"{deployment.owner} shares it so that {identity} may only {level} it"
     return team_share_lacks(identity, deployment, path)
 
@@ -463,7 +465,7 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
 def levels_of(identity: Identity) -> dict[str, Level]:
     """Return the deployments that other people share with the identity, by id, with the level.
 
-    They are read once per request, see `capabilities.services.remember`.
+    They are read once per request, see `capabilities.services.enable_rights_cache`.
     """
     kept: dict[str, Level] | None = identity.__dict__.get("_shared")
     if kept is None:
@@ -480,4 +482,4 @@ def team_share_lacks(identity: Identity, deployment: Deployment, path: str) -> s
         return f"{deployment.owner} shares it with no team"
     if not Level(deployment.team_level).covers(path):
         return f"{deployment.owner} shares it so that the team may only {deployment.team_level} it"
-    return team_lacks(identity, deployment.team_id, path)
+    return describe_team_denial(identity, deployment.team_id, path)

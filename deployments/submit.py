@@ -12,9 +12,9 @@ from django.db import transaction
 from django.db.models import Q
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
@@ -115,7 +115,7 @@ def deployment_submit(
     one is prepared. `pull`: it runs the images that the tags name in their registries now. `series`: see the field.
     `after`: it waits for the end of these first, and then in the queue.
     """
-    demand_room()
+    require_free_disk()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
     config = with_runtime(given.parsed.required(), max_runtime_s)
     name_owners = resolve_name_owners(owner, config, given.name_owners)

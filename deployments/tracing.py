@@ -16,7 +16,7 @@ from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, Deployment
 from node.logger.rules.context import FOLLOWERS, bind
 from node.logger.rules.spans import TRACES, label

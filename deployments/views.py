@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.pages.allowances import give_posted
 from deployments.pages.listing import COLUMNS, listing, origins
@@ -36,7 +36,7 @@ SHARE = "/dms/node/deployment/share"
 def deployment_list(request: HttpRequest) -> HttpResponse:
     """Show the deployments that the person may see, filtered and sorted by the query."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     schedules, more_schedules = schedule_lines(identity, request.GET.dict())
     context = {
         "listing": listing(identity, request.GET.dict()),
@@ -53,7 +53,7 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
 @login_required
 def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
     """Share a deployment with a person or a team, or end that."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         name, level = request.POST.get("with", "").strip(), request.POST.get("level") or None
         answer = invoke(request, SHARE, {"ID": deployment.pk, "With": name, "Level": level})
@@ -66,7 +66,7 @@ def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_leave(request: HttpRequest, pk: str) -> HttpResponse:
     """Give up a deployment that somebody shares with the person."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         answer = invoke(request, LEAVE, {"ID": deployment.pk})
         messages.info(request, f"{answer['Name']} is no longer shared with you.")
@@ -77,7 +77,7 @@ def deployment_leave(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_shutdown(request: HttpRequest, pk: str) -> HttpResponse:
     """Shut a deployment down."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     deployment = get_object_or_404(visible_to(identity), pk=pk)
     with refusals_told(request):
         invoke(request, SHUTDOWN, {"ID": deployment.pk})
@@ -89,7 +89,7 @@ def deployment_shutdown(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     """Start an ended deployment again, or ask first because of its price."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
         give_posted(request, deployment.owner)
         accept_posted(request)
@@ -97,9 +97,9 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})
-        if refusal.code == CONSENT_NEEDED and deployment.owner_id == identity_of(request).pk:
+        if refusal.code == CONSENT_NEEDED and deployment.owner_id == get_caller_identity(request).pk:
             return render(request, "deployments/start.html", {"it": deployment, **refusal.members})
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
     else:
         messages.info(request, f"{deployment.name} starts again.")
     return redirect("deployment", pk=pk)
@@ -109,7 +109,7 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_allocation(request: HttpRequest, pk: str) -> HttpResponse:
     """Restart or stop one allocation."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     act, name = request.POST.get("act", ""), request.POST.get("allocation", "")
     with refusals_told(request):
         if act not in ALLOCATION_ACTS:
@@ -123,11 +123,11 @@ def deployment_allocation(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_delete(request: HttpRequest, pk: str) -> HttpResponse:
     """Delete an ended deployment."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
         invoke(request, DELETE, {"ID": deployment.pk})
     except Refusal as refusal:
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
         return redirect("deployment", pk=pk)
     messages.info(request, f"{deployment.name} is deleted.")
     return redirect("deployments")

@@ -18,7 +18,7 @@ django_application = get_asgi_application()
 from channels.auth import AuthMiddlewareStack  # noqa: E402
 from channels.routing import ProtocolTypeRouter, URLRouter  # noqa: E402
 
-from capabilities.rules.numbers import NUMBERS  # noqa: E402
+from capabilities.config.numbers import NUMBERS  # noqa: E402
 from deployments.lifecycle.hook.calls import is_secret  # noqa: E402
 from dmsweb.accounts.password import middleware  # noqa: E402
 from dmsweb.accounts.password.gate import PasswordGate  # noqa: E402

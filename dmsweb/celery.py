@@ -12,7 +12,7 @@ from celery.signals import beat_init, celeryd_init
 from click import Option
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
 from dmsweb.launch import shared
 from workers.runtime.queues import OF_THE_SITE

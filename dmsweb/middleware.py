@@ -12,7 +12,7 @@ from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, HttpR
 from django.middleware.common import CommonMiddleware
 from django.shortcuts import render
 
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from dmsweb.api.problems import answer
 from node.logger.rules.context import REQUEST_ID, bind
@@ -97,7 +97,7 @@ class RefusedMiddleware:
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         """Answer a refusal with a page, or with a problem document if the client accepts no HTML."""
-        refusal = error if isinstance(error, Refusal) else disk_full(error)
+        refusal = error if isinstance(error, Refusal) else find_disk_full_refusal(error)
         if refusal is None:
             return None
         if not request.accepts("text/html"):

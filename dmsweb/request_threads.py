@@ -15,7 +15,7 @@ from typing import TypeVar
 from asgiref.sync import ThreadSensitiveContext
 from django.db import connections
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, replayed
 
 Result = TypeVar("Result")

@@ -11,9 +11,9 @@ import sys
 from typing import Any
 from urllib.parse import urlsplit
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.accounts.openid.rules.groups import group_rules
 from dmsweb.database.address import DatabaseAddress, listed
 from dmsweb.database.record import client_name, refuse_another
@@ -329,7 +329,7 @@ REST_FRAMEWORK = {
 SPECTACULAR_SETTINGS = {
     "TITLE": "dmsweb",
     "DESCRIPTION": "Device Management Service: the resources of a site, and the behaviors that change them.",
-    "VERSION": version(),
+    "VERSION": get_release_version(),
     "OAS_VERSION": "3.1.0",
     "SERVE_INCLUDE_SCHEMA": False,
     "SWAGGER_UI_DIST": "SIDECAR",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.urls import get_resolver
 
-from capabilities.rules.garbage_collection import loading
+from capabilities.config.garbage_collection import pause_gc_while_loading
 
 
 def warm() -> None:
@@ -13,5 +13,5 @@ def warm() -> None:
     A full collection checks all objects. Some hundred thousand of them belong to libraries and are never freed, and
     checking them stops every request for a tenth of a second or more. The collector skips frozen objects.
     """
-    with loading():
+    with pause_gc_while_loading():
         assert get_resolver().url_patterns

@@ -14,10 +14,10 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 
 from capabilities.admin import ReadOnlyAdmin
-from capabilities.audit.recorder import recording
-from capabilities.caller import identity_of
+from capabilities.audit.recorder import record_changes
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import audit, is_root
+from capabilities.services import is_root, record_audit_entry
 from node.allowance.rules import read
 from node.allowance.services import everybody_set
 from node.backup import admin as backup  # noqa: F401 - registers its pages
@@ -71,7 +71,7 @@ def invoke_told(
     try:
         done_told(request, f"{what} {done}", invoke(request, behavior, asked))
     except Refusal as refusal:
-        messages.error(request, f"{what}: {refusal.told}")
+        messages.error(request, f"{what}: {refusal.detail_with_hint}")
 
 
 class Lines(forms.JSONField):
@@ -180,15 +180,15 @@ class NodeAdmin(ReadOnlyAdmin):
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         """Allow changes only by roots of the node: allowances decide what may run on the machine."""
-        return request.user.is_authenticated and is_root(identity_of(request))
+        return request.user.is_authenticated and is_root(get_caller_identity(request))
 
     def save_model(self, request: HttpRequest, obj: Any, form: Any, change: bool) -> None:
         """Write the owner's two fields and nothing that the worker measures."""
-        with recording() as recorder:
+        with record_changes() as recorder:
             obj.save(update_fields=["location"])
-            everybody_set(obj, form.cleaned_data["allowances"], by=identity_of(request))
-        audit(
-            actor=identity_of(request).did,
+            everybody_set(obj, form.cleaned_data["allowances"], by=get_caller_identity(request))
+        record_audit_entry(
+            actor=get_caller_identity(request).did,
             path="/dms/node/allowances",
             outcome="allowed",
             source="admin",

@@ -13,7 +13,7 @@ class NodeConfig(AppConfig):
         """Register the node's behaviors, and what happens after a revocation and with the first known site."""
         from django.db.models.signals import post_save
 
-        from capabilities.token.revocations import revocation_listen
+        from capabilities.token.revocations import add_revocation_listener
         from node.actors.registry import load_behaviors
         from node.models import Peer
         from node.peers.services.host import host_need
@@ -21,6 +21,6 @@ class NodeConfig(AppConfig):
         from node.peers.services.revocations import revocation_gossip
 
         load_behaviors("node")
-        revocation_listen(revocation_out)
-        revocation_listen(revocation_gossip)
+        add_revocation_listener(revocation_out)
+        add_revocation_listener(revocation_gossip)
         post_save.connect(host_need, sender=Peer, dispatch_uid="the first known site needs a libp2p host")

@@ -6,8 +6,15 @@ from datetime import datetime
 
 from django.db.models import Q
 
-from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import (
+    CascadeRule,
+    CustomSweepRule,
+    KeepForeverRule,
+    MaxAgeRule,
+    MaxCountRule,
+    RetentionRule,
+)
 from capabilities.rules.times import NS
 from node.actors import nonces
 from node.models import BenchmarkRun
@@ -18,129 +25,141 @@ def _nonces(now: datetime) -> int:
 
 
 OPEN = (BenchmarkRun.Status.WANTED, BenchmarkRun.Status.RUNNING)
-RULES: list[Rule] = [
-    Stays(model="node.Node", why="one for each machine of the site"),
-    Follows(model="node.Onboarding", why="one for each node", parent="node.Node"),
-    Follows(model="node.LoggerSettings", why="one for each node", parent="node.Node"),
-    Stays(model="node.SiteSettings", why="one for the site"),
-    Stays(model="node.BackupRepository", why="one for the site"),
-    Stays(model="node.SiteStorage", why="one for the site, and one for each that it is leaving"),
-    Stays(model="node.StoredFile", why="one for each object in the site's storage; deleted with it"),
-    Stays(model="node.Snapshot", why="one for each snapshot; the keep rules of the repository delete both"),
-    Newest(
+RULES: list[RetentionRule] = [
+    KeepForeverRule(model="node.Node", why="one for each machine of the site"),
+    CascadeRule(model="node.Onboarding", why="one for each node", parent="node.Node"),
+    CascadeRule(model="node.LoggerSettings", why="one for each node", parent="node.Node"),
+    KeepForeverRule(model="node.SiteSettings", why="one for the site"),
+    KeepForeverRule(model="node.BackupRepository", why="one for the site"),
+    KeepForeverRule(model="node.SiteStorage", why="one for the site, and one for each that it is leaving"),
+    KeepForeverRule(
+        model="node.StoredFile", why="one for each object in the site's storage; deleted with it"
+    ),
+    KeepForeverRule(
+        model="node.Snapshot", why="one for each snapshot; the keep rules of the repository delete both"
+    ),
+    MaxCountRule(
         model="node.BackupRun",
         why="the newest backups and the newest proofs",
         per="kind",
         most=NUMBERS.backup_runs_kept,
     ),
-    Stays(model="node.NetworkHost", why="one for the site"),
-    Stays(model="node.Leadership", why="one for a site with several hosts"),
-    Stays(model="node.Host", why="one for each host, until it leaves the site"),
-    Stays(model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"),
-    Stays(model="node.FirewallRule", why="one for each node and each site, until somebody withdraws it"),
-    Stays(model="node.Allowance", why="one for each allowance and each holder, until somebody withdraws it"),
-    Stays(
+    KeepForeverRule(model="node.NetworkHost", why="one for the site"),
+    KeepForeverRule(model="node.Leadership", why="one for a site with several hosts"),
+    KeepForeverRule(model="node.Host", why="one for each host, until it leaves the site"),
+    KeepForeverRule(
+        model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"
+    ),
+    KeepForeverRule(
+        model="node.FirewallRule", why="one for each node and each site, until somebody withdraws it"
+    ),
+    KeepForeverRule(
+        model="node.Allowance", why="one for each allowance and each holder, until somebody withdraws it"
+    ),
+    KeepForeverRule(
         model="node.Reservation",
         why="deleted when its allocation ends; the resources of the node bound the number",
     ),
-    Stays(
+    KeepForeverRule(
         model="node.PortReservation",
         why="deleted when its allocation releases it; at most one for each port",
     ),
-    Stays(model="node.KeptContainer", why="at most one for each allocation; deleted with its container"),
-    Stays(
+    KeepForeverRule(
+        model="node.KeptContainer", why="at most one for each allocation; deleted with its container"
+    ),
+    KeepForeverRule(
         model="node.ForeignContainer",
         why=f"one for each external container, {NUMBERS.foreign_containers_max} at most; deleted with it",
     ),
-    Stays(
+    KeepForeverRule(
         model="node.Volume",
         why="one for each folder, also on other sites; disks bound their size, and their owner deletes them",
     ),
-    Stays(
+    KeepForeverRule(
         model="node.Image",
         why="one for each image on an engine, and one for each pull; a failed pull is deleted after a day",
     ),
-    Newest(
+    MaxCountRule(
         model="node.BenchmarkRun",
         why="the newest figures of each node",
         per="node",
         most=NUMBERS.benchmarks_kept,
         only=~Q(status__in=OPEN),
     ),
-    Aged(
+    MaxAgeRule(
         model="node.UsageSample",
         why="one for each node every few seconds",
         moment="at",
         kept_s=NUMBERS.usage_retention_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="node.NodeEvent",
         why="one for each change of a node",
         moment="at",
         kept_s=NUMBERS.event_retention_s,
     ),
-    Newest(
+    MaxCountRule(
         model="node.NodeEvent",
         why="bounds the events of a node that changes all the time",
         per="node",
         most=NUMBERS.node_events_max,
     ),
-    Stays(
+    KeepForeverRule(
         model="node.Peer",
         why=f"one for each known site, {NUMBERS.peers_max} at most; deleted when somebody ends the agreement",
     ),
-    Aged(
+    MaxAgeRule(
         model="node.PeerEvent",
         why="one for each hello with each known site",
         moment="at",
         kept_s=NUMBERS.peer_events_kept_s,
     ),
-    Newest(
+    MaxCountRule(
         model="node.PeerEvent",
         why="bounds the events of a site that says hello all the time",
         per="peer",
         most=NUMBERS.peer_events_max,
     ),
-    Aged(
+    MaxAgeRule(
         model="node.ShownToken",
         why=f"{NUMBERS.shown_tokens_max} at most for each sender; deleted after the token has expired",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="node.Outgoing",
         why="deleted when it has arrived; one that could not be delivered waits for somebody to look at it",
         moment="expires_at",
         kept_s=NUMBERS.undelivered_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="node.Invitation",
         why="kept for a while after it has expired, so that a late site is told why",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Stays(
+    KeepForeverRule(
         model="node.Channel", why=f"{NUMBERS.notice_channels_max} at most for a person, beside bell and mail"
     ),
-    Aged(
+    MaxAgeRule(
         model="node.Delivery",
         why="one for each notice and channel, and one for each test",
         moment="asked_at",
         kept_s=NUMBERS.deliveries_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="node.Notice",
         why="one for each person who is told something",
         moment="created_at",
         kept_s=NUMBERS.notices_kept_s,
     ),
-    Newest(
+    MaxCountRule(
         model="node.Notice",
         why="bounds the notices of a person whose work fails all the time",
         per="to",
         most=NUMBERS.notices_max,
     ),
-    Swept(
+    CustomSweepRule(
         model="node.SeenNonce",
         why="deleted some minutes after the envelope has expired, once a minute",
         by=_nonces,

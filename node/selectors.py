@@ -9,11 +9,11 @@ from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, bound_to, sees_all
+from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
 from node.hosts.rules.lease import own_term
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts
@@ -191,15 +191,15 @@ def benchmarks_visible_to(identity: Identity) -> QuerySet[BenchmarkRun]:
 def reservations_visible_to(identity: Identity) -> QuerySet[Reservation]:
     """Return the lines of the ledger: all, or those of the identity's own allocations."""
     rows = Reservation.objects.select_related("node", "owner")
-    if only := bound_to(identity):
+    if only := get_scoped_deployment_id(identity):
         rows = rows.filter(deployment_id=only)
-    return rows if sees_all(identity) else rows.filter(owner=identity)
+    return rows if can_see_all_deployments(identity) else rows.filter(owner=identity)
 
 
 def ports_visible_to(identity: Identity) -> QuerySet[PortReservation]:
     """Return the reserved ports: all for those who see everything, else those of the identity's own allocations."""
     rows = PortReservation.objects.select_related("node")
-    if sees_all(identity) and not bound_to(identity):
+    if can_see_all_deployments(identity) and not get_scoped_deployment_id(identity):
         return rows
     own = reservations_visible_to(identity).values("allocation_id")
     return rows.filter(allocation_id__in=own)
@@ -208,15 +208,17 @@ def ports_visible_to(identity: Identity) -> QuerySet[PortReservation]:
 def external_containers_visible_to(identity: Identity) -> QuerySet[ForeignContainer]:
     """Return the external containers for those who see everything: the names of containers belong to other people."""
     rows = ForeignContainer.objects.select_related("node")
-    return rows if sees_all(identity) and not bound_to(identity) else rows.none()
+    return (
+        rows if can_see_all_deployments(identity) and not get_scoped_deployment_id(identity) else rows.none()
+    )
 
 
 def node_events_visible_to(identity: Identity) -> QuerySet[NodeEvent]:
     """Return the timelines of the nodes: all, or only what the identity and the nodes did."""
     rows = NodeEvent.objects.select_related("node")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(actor__in=["", identity.did])
+    return rows if can_see_all_deployments(identity) else rows.filter(actor__in=["", identity.did])
 
 
 def peers_visible_to(identity: Identity) -> QuerySet[Peer]:
@@ -243,6 +245,6 @@ def network_host_visible_to(identity: Identity) -> QuerySet[NetworkHost]:
 def invitations_visible_to(identity: Identity) -> QuerySet[Invitation]:
     """Return the invitations: all for a root, else those that the identity has made."""
     rows = Invitation.objects.select_related("created_by")
-    if sees_all(identity):
+    if can_see_all_deployments(identity):
         return rows
     return rows.filter(created_by=identity) if authorize(identity, SEES_INVITATIONS).allowed else rows.none()

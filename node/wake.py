@@ -20,7 +20,7 @@ from uuid import UUID
 from celery import current_app
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.logger.rules.context import request_id
 from node.logger.rules.spans import carried, keep
 from node.logger.rules.traceparent import TRACE_HEADER

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.placement.bids.rules.sampling import Tally, answered, begin, widen
 
 # Each picks half as many neighbours, and is picked by as many.

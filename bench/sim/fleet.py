@@ -7,7 +7,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.lifecycle.allocation.rules.assignments import Ended, Ending, Started, Wish
@@ -53,7 +53,7 @@ class Fleet:
 def _node(number: int) -> UUID:
     key, name = PrivateKey.generate().public, f"simulated-{number}"
     node = Node.objects.create(
-        identity=Identity.objects.create(did=did_of(key), kind=Identity.Kind.NODE, name=name),
+        identity=Identity.objects.create(did=encode_did_key(key), kind=Identity.Kind.NODE, name=name),
         name=name,
         peer_id=key.peer_id(),
         cid=key.cid(),

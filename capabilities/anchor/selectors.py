@@ -8,13 +8,13 @@ from datetime import datetime
 
 from django.db.models import Count, Q
 
-from capabilities.anchor.contexts import context_get
+from capabilities.anchor.contexts import load_context
 from capabilities.models import Anchor
 from capabilities.selectors import CONTEXT
-from capabilities.token.rules.token_format import key_parts
-from capabilities.token.rules.tokens import Token, allow_delegation
+from capabilities.token.rules.token_format import split_token_key
+from capabilities.token.rules.tokens import Token, allows_delegation
 
-SHOWN = 50
+ANCHORS_SHOWN_MAX = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,18 +29,18 @@ class AnchorRow:
     @property
     def issuer(self) -> str:
         """The DID that issued the token; empty for a root."""
-        return key_parts(self.key)[0] if self.subject else ""
+        return split_token_key(self.key)[0] if self.subject else ""
 
     @property
     def subject(self) -> str:
         """The DID that the token is for; empty for a root."""
-        return key_parts(self.key)[1]
+        return split_token_key(self.key)[1]
 
     @property
     def delegable(self) -> bool:
         """Whether it is a provide anchor whose subject may delegate it."""
         token = self.token if self.kind == Anchor.Kind.PROVIDE else None
-        return token is not None and allow_delegation(
+        return token is not None and allows_delegation(
             token, issuer=token.subject, audience=token.audience, topics=(), expires_ns=0, capabilities=()
         )
 
@@ -50,24 +50,24 @@ class AnchorRow:
         return {self.issuer, self.subject} if self.subject else {self.key}
 
 
-def anchored(name: str, now: datetime) -> tuple[str, dict[str, list[AnchorRow]], dict[str, int]]:
+def load_anchor_overview(name: str, now: datetime) -> tuple[str, dict[str, list[AnchorRow]], dict[str, int]]:
     """Return the DID of the context `name`, its newest unexpired anchors by kind, and their number by kind."""
-    did = context_get(name).did
+    did = load_context(name).did
     rows = Anchor.objects.filter(Q(expires_at=None) | Q(expires_at__gt=now), context=name)
     counts = dict(rows.order_by().values_list("kind").annotate(Count("pk")))
-    found: dict[str, list[AnchorRow]] = defaultdict(list)
+    rows_by_kind: dict[str, list[AnchorRow]] = defaultdict(list)
     for kind in Anchor.Kind.values:
-        newest = rows.filter(kind=kind).order_by("-pk")[:SHOWN] if kind in counts else ()
-        found[kind] = [_row(row) for row in newest]
-    return did, dict(found), counts
+        newest = rows.filter(kind=kind).order_by("-pk")[:ANCHORS_SHOWN_MAX] if kind in counts else ()
+        rows_by_kind[kind] = [_build_anchor_row(row) for row in newest]
+    return did, dict(rows_by_kind), counts
 
 
-def delegable_anchor(key: str, now: datetime) -> AnchorRow | None:
+def find_delegable_anchor(key: str, now: datetime) -> AnchorRow | None:
     """Return the provide anchor with this key if the node may delegate it, else None."""
     rows = Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.PROVIDE, key=key, expires_at__gt=now)
-    found = [row for row in map(_row, rows) if row.delegable]
-    return found[0] if found else None
+    delegable = [row for row in map(_build_anchor_row, rows) if row.delegable]
+    return delegable[0] if delegable else None
 
 
-def _row(row: Anchor) -> AnchorRow:
+def _build_anchor_row(row: Anchor) -> AnchorRow:
     return AnchorRow(row.kind, row.key, Token.parse(row.token) if row.token else None, row.expires_at)

@@ -22,18 +22,18 @@ _PREFIX = b"dms:audit-seal:1:"
 _ID_BYTES = 8
 
 
-def leaf(entry: Mapping[str, Any]) -> bytes:
+def compute_entry_leaf(entry: Mapping[str, Any]) -> bytes:
     """Return the digest of an entry, with its id, in canonical JSON."""
     text = json.dumps(entry, sort_keys=True, separators=(",", ":"), ensure_ascii=True)
     return hashlib.sha256(text.encode()).digest()[:LEAF_BYTES]
 
 
-def pack(leaves: Iterable[tuple[int, bytes]]) -> bytes:
+def pack_leaves(leaves: Iterable[tuple[int, bytes]]) -> bytes:
     """Return the ids and leaves as bytes."""
     return b"".join(number.to_bytes(_ID_BYTES, "big") + mark for number, mark in leaves)
 
 
-def unpack(packed: bytes) -> Iterator[tuple[int, bytes]]:
+def unpack_leaves(packed: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the ids and leaves that `pack` packed. Raises ValueError if bytes are missing."""
     size = _ID_BYTES + LEAF_BYTES
     if len(packed) % size:
@@ -42,13 +42,13 @@ def unpack(packed: bytes) -> Iterator[tuple[int, bytes]]:
         yield int.from_bytes(packed[at : at + _ID_BYTES], "big"), packed[at + _ID_BYTES : at + size]
 
 
-def digest(number: int, previous: str, packed: bytes) -> str:
+def compute_seal_digest(number: int, previous: str, packed: bytes) -> str:
     """Return the digest of a seal in hex. `previous` is the digest of the previous seal, empty for the first one."""
     head = number.to_bytes(_ID_BYTES, "big") + bytes.fromhex(previous)
     return hashlib.sha256(head + packed).hexdigest()
 
 
-def signed_bytes(value: str) -> bytes:
+def build_seal_payload(value: str) -> bytes:
     """Return the bytes that the node signs for a seal with the digest `value`."""
     return _PREFIX + bytes.fromhex(value)
 
@@ -65,7 +65,7 @@ class Seal:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class AuditViolation:
     """A fault of the audit log: what is wrong, the seal's number, and the entry's id (0: the seal itself)."""
 
     what: str
@@ -73,41 +73,45 @@ class Fault:
     entry: int = 0
 
 
-def chain_faults(seals: Sequence[Seal], previous: str = "", expected: int = 1) -> Iterator[Fault]:
+def check_seal_chain(
+    seals: Sequence[Seal], previous: str = "", expected: int = 1
+) -> Iterator[AuditViolation]:
     """Yield the faults of consecutive seals.
 
     `previous` is the digest of the seal before them, and `expected` the number of the first.
     """
     for seal in seals:
         if seal.number != expected:
-            yield Fault(f"the seals {expected} to {seal.number - 1} are missing", seal.number)
+            yield AuditViolation(f"the seals {expected} to {seal.number - 1} are missing", seal.number)
         elif seal.previous != previous:
-            yield Fault("the seal does not follow the previous one", seal.number)
-        if seal.digest != digest(seal.number, seal.previous, seal.packed):
-            yield Fault("the seal's digest does not match its content", seal.number)
+            yield AuditViolation("the seal does not follow the previous one", seal.number)
+        if seal.digest != compute_seal_digest(seal.number, seal.previous, seal.packed):
+            yield AuditViolation("the seal's digest does not match its content", seal.number)
         if not seal.signed:
-            yield Fault("the seal is not signed by this node", seal.number)
+            yield AuditViolation("the seal is not signed by this node", seal.number)
         previous, expected = seal.digest, seal.number + 1
 
 
-def entry_faults(seal: Seal, found: Mapping[int, bytes], gone_until: int) -> Iterator[Fault]:
-    """Yield the faults of a seal's entries. `found` holds the leaves of the entries that name this seal.
+def check_sealed_entries(
+    seal: Seal, actual_leaves: Mapping[int, bytes], expired_until_id: int
+) -> Iterator[AuditViolation]:
+    """Yield the faults of a seal's entries. `actual_leaves` holds the leaves of the entries that name this seal.
 
-    Entries with an id up to `gone_until` may be missing, because they have expired.
+    Entries with an id up to `expired_until_id` may be missing, because they have expired.
     """
     try:
-        sealed = dict(unpack(seal.packed))
+        sealed = dict(unpack_leaves(seal.packed))
     except ValueError as error:
-        yield Fault(str(error), seal.number)
+        yield AuditViolation(str(error), seal.number)
         return
     for number, mark in sealed.items():
-        if number not in found:
-            if number > gone_until:
-                yield Fault("the entry has been removed", seal.number, number)
-        elif found[number] != mark:
-            yield Fault("the entry has been altered", seal.number, number)
-    for number in found.keys() - sealed.keys():
-        yield Fault("the entry has been inserted", seal.number, number)
+        if number not in actual_leaves:
+            if number > expired_until_id:
+                yield AuditViolation("the entry has been removed", seal.number, number)
+        elif actual_leaves[number] != mark:
+            yield AuditViolation("the entry has been altered", seal.number, number)
+    for number in actual_leaves.keys() - sealed.keys():
+        yield AuditViolation("the entry has been inserted", seal.number, number)
 
 
 # Ensembles and envelopes are removed as a whole: they may hold commands, scripts and tokens.
@@ -125,16 +129,17 @@ REMOVED = "(removed)"
 DEPTH_MAX = 64
 
 
-def clean(value: Any, depth: int = 0) -> Any:
+def redact_secrets(value: Any, depth: int = 0) -> Any:
     """Return `value` for JSON, without members whose names mean secrets, and without texts of several lines."""
     if depth > DEPTH_MAX:
         return "(too deep)"
     if isinstance(value, Mapping):
         return {
-            UNSTORABLE.sub("", str(key)): _member(str(key), item, depth + 1) for key, item in value.items()
+            UNSTORABLE.sub("", str(key)): _redact_field(str(key), item, depth + 1)
+            for key, item in value.items()
         }
     if isinstance(value, list | tuple):
-        return [clean(item, depth + 1) for item in value]
+        return [redact_secrets(item, depth + 1) for item in value]
     if isinstance(value, str):
         # A text of several lines may be a document with secrets, such as an ensemble with its environment.
         if "\n" in value:
@@ -146,18 +151,22 @@ def clean(value: Any, depth: int = 0) -> Any:
     return value if finite or isinstance(value, int) or value is None else str(value)
 
 
-def _member(name: str, value: Any, depth: int) -> Any:
+def _redact_field(name: str, value: Any, depth: int) -> Any:
     if SECRET.search(name):
         return REMOVED
     if VARIABLES.match(name) and isinstance(value, Mapping | list | tuple):
         # Keep only the names of environment variables, which are {NAME: VALUE} or a list of NAME=VALUE.
-        value = [str(one).partition("=")[0] for one in value]
-    if name.lower() == "command" and isinstance(value, list) and all(isinstance(one, str) for one in value):
-        value = with_env_values(value)
-    return clean(value, depth)
+        value = [str(variable).partition("=")[0] for variable in value]
+    if (
+        name.lower() == "command"
+        and isinstance(value, list)
+        and all(isinstance(argument, str) for argument in value)
+    ):
+        value = mask_env_values(value)
+    return redact_secrets(value, depth)
 
 
-def with_env_values(words: Iterable[str], change: Callable[[str], str] = lambda value: REMOVED) -> list[str]:
+def mask_env_values(words: Iterable[str], change: Callable[[str], str] = lambda value: REMOVED) -> list[str]:
     """Return a command without the values that `env NAME=VALUE` sets in it, or with what `change` makes of them."""
     changed, after_env = [], False
     for word in words:

@@ -11,7 +11,7 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 
 # The columns of an entry that readers get and that its seal covers.
 COLUMNS = (
@@ -29,7 +29,7 @@ COLUMNS = (
 )
 
 
-def entries(
+def iter_audit_entries(
     *,
     who: str = "",
     path: str = "",
@@ -49,33 +49,33 @@ def entries(
     if who:
         rows = rows.filter(actor=who)
     if path:
-        rows = rows.filter(below(path))
+        rows = rows.filter(build_path_filter(path))
     if about:
-        rows = rows.filter(touching(about))
+        rows = rows.filter(build_mention_filter(about))
     if outcome:
         rows = rows.filter(outcome=outcome)
     now = timezone.now()
     if since:
-        rows = rows.filter(at__gte=point("since", since, now))
+        rows = rows.filter(at__gte=parse_time_or_span("since", since, now))
     if until:
-        rows = rows.filter(at__lt=point("until", until, now))
-    found = rows.values(*COLUMNS, "seal")
-    for row in (found[:limit] if limit else found).iterator(chunk_size=1_000):
+        rows = rows.filter(at__lt=parse_time_or_span("until", until, now))
+    records = rows.values(*COLUMNS, "seal")
+    for row in (records[:limit] if limit else records).iterator(chunk_size=1_000):
         yield row | {"at": row["at"].astimezone(UTC).isoformat()}
 
 
-def names_of(dids: Iterable[str]) -> dict[str, str]:
+def load_names_by_did(dids: Iterable[str]) -> dict[str, str]:
     """Return the names of the people and sites with these DIDs, if they have one."""
     rows = Identity.objects.filter(did__in=set(dids)).exclude(name="")
     return dict(rows.values_list("did", "name"))
 
 
-def below(path: str) -> Q:
+def build_path_filter(path: str) -> Q:
     """Return a filter for the entries of a behavior and everything below its path."""
     return Q(path=path) | Q(path__startswith=f"{path.rstrip('/')}/")
 
 
-def touching(key: str) -> Q:
+def build_mention_filter(key: str) -> Q:
     """Return a filter for the entries whose request or changes name this key."""
     quoted = json.dumps(key)
     return Q(request__icontains=quoted) | Q(changes__icontains=quoted)

@@ -33,22 +33,22 @@ NONCE_BYTES = 12
 PURPOSE = b"dms:identity-key:1"
 
 _lock = threading.Lock()
-_kept: dict[str, PrivateKey] = {}
+_unlocked_keys: dict[str, PrivateKey] = {}
 
 
-def key_path(name: str = KEY_NAME) -> Path:
+def get_keystore_path(name: str = KEY_NAME) -> Path:
     """Return the path of the keystore file `name`."""
     path: Path = settings.DMS_HOME.path("key", f"{name}.json")
     return path
 
 
-def passphrase() -> str:
+def read_keystore_passphrase() -> str:
     """Return the keystore's passphrase: DMS_PASSPHRASE, or the one that was created at the first start."""
     text: str = settings.DMS_HOME.passphrase()
     return text
 
 
-def sealing_cost() -> int:
+def choose_scrypt_cost() -> int:
     """Return scrypt's cost for a new keystore file: the default one, unless the passphrase is random."""
     return 0 if os.environ.get("DMS_PASSPHRASE") else keystore.RANDOM_N
 
@@ -56,73 +56,79 @@ def sealing_cost() -> int:
 def node_key() -> PrivateKey:
     """Return the node's private key, unlocked once per process."""
     with _lock:
-        key = _here()
+        key = _find_unlocked_node_key()
         if key is None:
-            _node_key_check()
-            key = _kept[KEY_NAME] = keystore.unseal(keystore.read(key_path()), passphrase())
+            _require_node_key_file()
+            key = _unlocked_keys[KEY_NAME] = keystore.unseal_key(
+                keystore.read_keystore(get_keystore_path()), read_keystore_passphrase()
+            )
         return key
 
 
-def own_key_path() -> Path:
+def get_own_key_path() -> Path:
     """Return the path of the key that a host which has joined has for its own node."""
     path: Path = settings.DMS_HOME.path(*OWN_FILE)
     return path
 
 
-def own_key() -> PrivateKey:
+def load_own_key() -> PrivateKey:
     """Return the key of this machine's node. It differs from `node_key` only on a host that has joined."""
     key = node_key()
     with _lock:
-        if OWN_NAME not in _kept and own_key_path().exists():
-            _kept[OWN_NAME] = keystore.unseal(keystore.read(own_key_path()), passphrase())
-        return _kept.get(OWN_NAME, key)
+        if OWN_NAME not in _unlocked_keys and get_own_key_path().exists():
+            _unlocked_keys[OWN_NAME] = keystore.unseal_key(
+                keystore.read_keystore(get_own_key_path()), read_keystore_passphrase()
+            )
+        return _unlocked_keys.get(OWN_NAME, key)
 
 
-def handed_on() -> dict[str, str]:
+def export_keys_for_children() -> dict[str, str]:
     """Return the keys that the supervisor passes to its children, in libp2p's format as hex."""
-    return {KEY_NAME: node_key().marshal().hex(), OWN_NAME: own_key().marshal().hex()}
+    return {KEY_NAME: node_key().marshal().hex(), OWN_NAME: load_own_key().marshal().hex()}
 
 
-def node_signer() -> Signer:
+def load_node_signer() -> Signer:
     """Return the signer of the node: its key if this process has it, else the running site."""
     with _lock:
-        key = _here()
+        key = _find_unlocked_node_key()
         if key is not None:
             return key
-        _node_key_check()
-        found = signer(KEY_NAME)
-        if isinstance(found, PrivateKey):
-            _kept[KEY_NAME] = found
-        return found
+        _require_node_key_file()
+        loaded_signer = load_signer(KEY_NAME)
+        if isinstance(loaded_signer, PrivateKey):
+            _unlocked_keys[KEY_NAME] = loaded_signer
+        return loaded_signer
 
 
-def signer(name: str) -> Signer:
-    """Return the signer for the key `name` of the keystore. Raises KeystoreFault."""
-    return agent.signer(settings.DMS_HOME.socket, key_path(name), passphrase())
+def load_signer(name: str) -> Signer:
+    """Return the signer for the key `name` of the keystore. Raises KeystoreError."""
+    return agent.open_agent_signer(
+        settings.DMS_HOME.socket, get_keystore_path(name), read_keystore_passphrase()
+    )
 
 
-def keep(key: PrivateKey) -> None:
+def cache_node_key(key: PrivateKey) -> None:
     """Keep the node's key in this process after it was created or unlocked."""
     with _lock:
-        _kept[KEY_NAME] = key
+        _unlocked_keys[KEY_NAME] = key
 
 
-def forget() -> None:
+def clear_key_cache() -> None:
     """Drop the key from this process. The next use unlocks it again."""
     with _lock:
-        _kept.clear()
+        _unlocked_keys.clear()
 
 
 def seal_secret(secret: bytes, purpose: bytes = PURPOSE) -> bytes:
     """Return `secret` encrypted under the site's key (AES-256-GCM, nonce first)."""
     nonce = os.urandom(NONCE_BYTES)
-    return nonce + AESGCM(_site_key()).encrypt(nonce, secret, purpose)
+    return nonce + AESGCM(_derive_site_key()).encrypt(nonce, secret, purpose)
 
 
 def unseal_secret(sealed: bytes, purpose: bytes = PURPOSE) -> bytes:
     """Return the secret that `seal_secret` sealed. Raises Refusal if another site's key sealed it."""
     try:
-        return AESGCM(_site_key()).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose)
+        return AESGCM(_derive_site_key()).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose)
     except (InvalidTag, ValueError):
         raise Refusal(
             "key_not_readable",
@@ -132,22 +138,24 @@ def unseal_secret(sealed: bytes, purpose: bytes = PURPOSE) -> bytes:
         ) from None
 
 
-def _site_key() -> bytes:
+def _derive_site_key() -> bytes:
     text: str = settings.DMS_HOME.secret("site")
     return hashlib.sha256(text.encode()).digest()
 
 
-def _here() -> PrivateKey | None:
+def _find_unlocked_node_key() -> PrivateKey | None:
     """Return the node's key if this process keeps it or got it through the pipe."""
-    if descriptor := "" if KEY_NAME in _kept else os.environ.pop("DMS_KEYS_FD", ""):
+    if descriptor := "" if KEY_NAME in _unlocked_keys else os.environ.pop("DMS_KEYS_FD", ""):
         with os.fdopen(int(descriptor), "rb") as pipe:
             document = json.loads(pipe.read())
-        _kept.update({name: PrivateKey.unmarshal(bytes.fromhex(text)) for name, text in document.items()})
-    return _kept.get(KEY_NAME)
+        _unlocked_keys.update(
+            {name: PrivateKey.unmarshal(bytes.fromhex(text)) for name, text in document.items()}
+        )
+    return _unlocked_keys.get(KEY_NAME)
 
 
-def _node_key_check() -> None:
-    path = key_path()
+def _require_node_key_file() -> None:
+    path = get_keystore_path()
     if not path.exists():
         raise Refusal(
             "key_not_found",

@@ -8,12 +8,12 @@ from collections.abc import Callable
 
 from django.core.cache import cache
 
-from capabilities.limits.locks import locked
-from capabilities.rules.cache import Recent
+from capabilities.limits.locks import hold_cache_lock
+from capabilities.rules.cache import LruCache
 
 KNOWN_MAX = 4096
 # The tokens in a bucket, and when they were counted.
-Level = tuple[float, float]
+BucketLevel = tuple[float, float]
 
 
 class SharedBuckets:
@@ -24,11 +24,11 @@ class SharedBuckets:
 
     def __init__(self, name: str, per_s: float, burst: float, clock: Callable[[], float] = time.time) -> None:
         self._name, self.per_s, self.burst, self._clock = name, per_s, burst, clock
-        self._known: Recent[str, Level] = Recent(KNOWN_MAX)
+        self._last_levels: LruCache[str, BucketLevel] = LruCache(KNOWN_MAX)
 
-    def left(self, key: str = "") -> float:
+    def estimate_remaining(self, key: str = "") -> float:
         """Return how many tokens are left at most. This asks nobody: `spend` learns what other processes spent."""
-        return self._filled(self._known.get(key), self._clock())
+        return self._compute_level(self._last_levels.get(key), self._clock())
 
     def spend(self, key: str = "", *, needs: float = -math.inf) -> float | None:
         """Take a token, also in advance, and return in how many seconds it is there.
@@ -36,16 +36,16 @@ class SharedBuckets:
         Take none and return None if the bucket has fewer tokens than `needs`.
         """
         name = f"bucket:{self._name}:{key}"
-        with locked(name):
+        with hold_cache_lock(name):
             now = self._clock()
-            left = self._filled(cache.get(name), now)
+            left = self._compute_level(cache.get(name), now)
             if enough := left >= needs:
                 left -= 1
                 cache.set(name, (left, now), math.ceil((self.burst - left) / self.per_s))
-            self._known.put(key, (left, now))
+            self._last_levels.put(key, (left, now))
         return max(0.0, -left / self.per_s) if enough else None
 
-    def _filled(self, level: Level | None, now: float) -> float:
+    def _compute_level(self, level: BucketLevel | None, now: float) -> float:
         # A clock that was set back must not keep a bucket empty.
         if level is None or now < level[1]:
             return self.burst

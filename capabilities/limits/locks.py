@@ -12,19 +12,19 @@ from django.core.cache import cache
 
 # The lock of a killed process ends by itself after so long.
 LOCK_S = 2
-AGAIN_S = 0.002
+RETRY_S = 0.002
 # Only one thread of a process at a time asks the cache for a lock.
-_turns: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
+_thread_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()
 
 
 @contextmanager
-def locked(name: str) -> Iterator[None]:
+def hold_cache_lock(name: str) -> Iterator[None]:
     """Run a short block while no other process runs one of this name. After `LOCK_S`, run it in any case."""
     key = f"lock:{name}"
-    with _turns.setdefault(key, threading.Lock()):
+    with _thread_locks.setdefault(key, threading.Lock()):
         until = time.monotonic() + LOCK_S
         while not cache.add(key, True, LOCK_S) and time.monotonic() < until:
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_S)
         try:
             yield
         finally:

@@ -21,15 +21,15 @@ from dataclasses import dataclass, field
 
 from django.core.cache import cache
 
-from capabilities.limits.locks import locked
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.limits.locks import hold_cache_lock
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder, Holdings, Release, Supply
 
 logger = logging.getLogger(__name__)
 # A place stays leased for so long after its use. The next of a page's hundred requests then need not ask the cache.
 LINGER_S = 0.1
-AGAIN_S = 0.2
+RETRY_S = 0.2
 BATCH = 200
 # For each process: the amount, and the end of its lease.
 Leases = dict[str, tuple[int, float]]
@@ -49,9 +49,9 @@ class SharedSupply(Supply):
     @property
     def used(self) -> int:
         """How many are taken in this process."""
-        return self._held.of(())
+        return self._held.count_held(())
 
-    def take(self, holder: Holder, wait_s: float = 0.0) -> Release:
+    def acquire(self, holder: Holder, wait_s: float = 0.0) -> Release:
         """Take one, and return the function that gives it back; a second call of that does nothing.
 
         Raise Refusal if the holder still has their whole part after `wait_s`.
@@ -63,45 +63,50 @@ class SharedSupply(Supply):
             except Refusal:
                 if time.monotonic() >= until:
                     raise
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_S)
 
-    async def atake(self, holder: Holder) -> Release:
-        """Do what `take` does, without blocking the event loop."""
+    async def aacquire(self, holder: Holder) -> Release:
+        """Do what `acquire` does, without blocking the event loop."""
         if release := self._take_leased(holder):
             return release
-        taking = asyncio.ensure_future(asyncio.to_thread(self.take, holder))
+        taking = asyncio.ensure_future(asyncio.to_thread(self.acquire, holder))
         try:
             return await asyncio.shield(taking)
         except asyncio.CancelledError:
-            taking.add_done_callback(_give_back)
+            taking.add_done_callback(_release_abandoned)
             raise
 
-    def held(self, holder: Holder, wait_s: float = 0.0) -> AbstractContextManager[None]:
-        """Hold one for the time of a block; see `take`."""
-        return _until_the_end(self.take(holder, wait_s))
+    def hold_slot(self, holder: Holder, wait_s: float = 0.0) -> AbstractContextManager[None]:
+        """Hold one for the time of a block; see `acquire`."""
+        return _release_on_exit(self.acquire(holder, wait_s))
 
-    async def aheld(self, holder: Holder) -> AbstractContextManager[None]:
+    async def ahold_slot(self, holder: Holder) -> AbstractContextManager[None]:
         """Hold one for the time of a block in the event loop: `with await supply.aheld(holder):`."""
-        return _until_the_end(await self.atake(holder))
+        return _release_on_exit(await self.aacquire(holder))
 
     def _take_leased(self, holder: Holder) -> Release | None:
         """Take one that this process has just given back, if there is one."""
         with self._changed:
-            spare = all(self._held.of(group) < self._leased.get(group, 0) for group in _groups(holder))
-            return self._hold(holder) if spare and self._held.has_room(holder, self.total) else None
+            spare = all(
+                self._held.count_held(group) < self._leased.get(group, 0)
+                for group in _list_holder_groups(holder)
+            )
+            return self._hold(holder) if spare and self._held.has_capacity(holder, self.total) else None
 
     def _lease(self, holder: Holder) -> Release:
-        with locked(self.setting):
-            others = self._others(_groups(holder))
+        with hold_cache_lock(self.setting):
+            others = self._read_other_leases(_list_holder_groups(holder))
             with self._changed:
                 site = Holdings()
-                for group in reversed(_groups(holder)):
-                    everywhere = self._held.of(group) + sum(amount for amount, _ in others[group].values())
-                    site.add(group, everywhere - site.of(group))
-                if not site.has_room(holder, self.total):
-                    raise self.refusal(site.of(holder), site.limit(holder, self.total))
+                for group in reversed(_list_holder_groups(holder)):
+                    everywhere = self._held.count_held(group) + sum(
+                        amount for amount, _ in others[group].values()
+                    )
+                    site.add(group, everywhere - site.count_held(group))
+                if not site.has_capacity(holder, self.total):
+                    raise self.build_refusal(site.count_held(holder), site.compute_limit(holder, self.total))
                 release = self._hold(holder)
-            self._write(others)
+            self._write_leases(others)
         return release
 
     def _hold(self, holder: Holder) -> Release:
@@ -121,36 +126,40 @@ class SharedSupply(Supply):
         # Forks share the token, and containers may share a number.
         return f"{self._token}-{os.getpid()}"
 
-    def _key(self, group: Holder) -> str:
+    def _build_cache_key(self, group: Holder) -> str:
         return f"supply:{self.setting}:{hashlib.blake2b(repr(group).encode(), digest_size=12).hexdigest()}"
 
-    def _others(self, groups: Sequence[Holder]) -> dict[Holder, Leases]:
+    def _read_other_leases(self, groups: Sequence[Holder]) -> dict[Holder, Leases]:
         """Read the leases that other processes have for these groups."""
-        keys = {group: self._key(group) for group in groups}
-        found: dict[str, Leases] = cache.get_many(keys.values())
+        keys = {group: self._build_cache_key(group) for group in groups}
+        leases_by_key: dict[str, Leases] = cache.get_many(keys.values())
         now, own = time.time(), self._process
         return {
-            group: {who: lease for who, lease in found.get(key, {}).items() if who != own and lease[1] > now}
+            group: {
+                process: lease
+                for process, lease in leases_by_key.get(key, {}).items()
+                if process != own and lease[1] > now
+            }
             for group, key in keys.items()
         }
 
-    def _write(self, others: Mapping[Holder, Leases]) -> None:
+    def _write_leases(self, others: Mapping[Holder, Leases]) -> None:
         """Lease exactly what this process holds for these groups, beside the leases of the others."""
         until = time.time() + NUMBERS.supply_lease_s
         with self._changed:
             for group, leases in others.items():
-                if amount := self._held.of(group):
+                if amount := self._held.count_held(group):
                     self._leased[group], leases[self._process] = amount, (amount, until)
                 else:
                     self._leased.pop(group, None)
             if self._leased and not self._renewing:
                 self._renewing = True
                 threading.Thread(target=self._renew, name="supply-lease", daemon=True).start()
-        entries = {self._key(group): leases for group, leases in others.items()}
+        entries = {self._build_cache_key(group): leases for group, leases in others.items()}
         cache.set_many(entries, math.ceil(NUMBERS.supply_lease_s))
 
-    def _spare(self) -> list[Holder]:
-        return [group for group, amount in self._leased.items() if self._held.of(group) < amount]
+    def _list_overleased_groups(self) -> list[Holder]:
+        return [group for group, amount in self._leased.items() if self._held.count_held(group) < amount]
 
     def _renew(self) -> None:
         """Renew the leases and end those of what was given back, until none is left."""
@@ -161,34 +170,34 @@ class SharedSupply(Supply):
                 if not self._leased:
                     self._renewing = False
                     return
-                self._changed.wait_for(self._spare, due - time.monotonic())
+                self._changed.wait_for(self._list_overleased_groups, due - time.monotonic())
             time.sleep(LINGER_S)
             with self._changed:
-                groups = self._spare()
+                groups = self._list_overleased_groups()
                 if time.monotonic() >= due:
                     groups, due = list(self._leased), time.monotonic() + every_s
             try:
                 for at in range(0, len(groups), BATCH):
-                    with locked(self.setting):
-                        self._write(self._others(groups[at : at + BATCH]))
+                    with hold_cache_lock(self.setting):
+                        self._write_leases(self._read_other_leases(groups[at : at + BATCH]))
             except Exception:
                 logger.exception("the leases of %s are not renewed", self.what)
                 time.sleep(every_s)
 
 
-def _groups(holder: Holder) -> list[Holder]:
+def _list_holder_groups(holder: Holder) -> list[Holder]:
     """Return the site, the groups of a holder, and the holder."""
     return [holder[:length] for length in range(len(holder) + 1)]
 
 
 @contextmanager
-def _until_the_end(release: Release) -> Iterator[None]:
+def _release_on_exit(release: Release) -> Iterator[None]:
     try:
         yield
     finally:
         release()
 
 
-def _give_back(taken: asyncio.Future[Release]) -> None:
+def _release_abandoned(taken: asyncio.Future[Release]) -> None:
     if not taken.cancelled() and taken.exception() is None:
         taken.result()()

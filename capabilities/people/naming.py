@@ -20,16 +20,16 @@ Match = TypeVar("Match")
 # Stands for the owner of a row that has none.
 NOBODY: Final = "nobody"
 TEAM_PREFIX: Final = "team:"
-SHOWN: Final = 5
+CHOICES_SHOWN_MAX: Final = 5
 
 
-def called(
+def filter_by_owned_name(
     rows: QuerySet[Row],
     identity: Identity,
     key: str,
     *,
     what: str,
-    named: Callable[[str], Q] = lambda name: Q(name=name),
+    name_filter: Callable[[str], Q] = lambda name: Q(name=name),
     stored_owner: str = "",
 ) -> QuerySet[Row]:
     """Return those of `rows` that `key` means for the identity. They all have one owner; there may be none.
@@ -39,21 +39,27 @@ def called(
     """
     if stored_owner:
         rows = rows.filter(Q(owner=None) if stored_owner == NOBODY else Q(owner__did=stored_owner))
-        return rows.filter(named(key)) or rows.filter(named(key.partition("/")[2]))
-    own = rows.filter(named(key), owner=identity)
+        return rows.filter(name_filter(key)) or rows.filter(name_filter(key.partition("/")[2]))
+    own = rows.filter(name_filter(key), owner=identity)
     if own.exists():
         return own
     # A name may have a slash itself. It never hides an owner: anybody could call theirs `alice/reports`.
-    before, slash, name = key.partition("/")
-    whose = owner_called(before) if slash else None
-    found = rows.filter(named(key)) if whose is None else rows.filter(named(name), whose)
-    owners = list(found.order_by("owner_id").values_list("owner_id", flat=True).distinct()[: SHOWN + 1])
+    owner_name, slash, name = key.partition("/")
+    owner_filter = find_owner_filter(owner_name) if slash else None
+    matches = (
+        rows.filter(name_filter(key))
+        if owner_filter is None
+        else rows.filter(name_filter(name), owner_filter)
+    )
+    owners = list(
+        matches.order_by("owner_id").values_list("owner_id", flat=True).distinct()[: CHOICES_SHOWN_MAX + 1]
+    )
     if len(owners) > 1:
-        raise _ambiguous(what, key if whose is None else name, owners)
-    return found
+        raise _build_ambiguity_refusal(what, key if owner_filter is None else name, owners)
+    return matches
 
 
-def pick_meant(by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = "") -> list[Match]:
+def pick_by_owner(by_owner: Mapping[str, Match], identity: Identity, stored_owner: str = "") -> list[Match]:
     """Apply the rule of `called` to loaded things of one name. More than one result means that it is ambiguous."""
     owner = stored_owner or make_owner_key(identity)
     if owner in by_owner:
@@ -65,10 +71,10 @@ def require_unique(
     matches: Iterable[Match], name: str, *, what: str, spell: Callable[[Match], str], code: str = "ambiguous"
 ) -> Match | None:
     """Return the only match of a name, or None. Raise Refusal for several; `spell` says what to type for each."""
-    listed = list(matches)
-    if len(listed) > 1:
-        raise _make_refusal(what, name, sorted(map(spell, listed)), "say which one", code)
-    return listed[0] if listed else None
+    candidates = list(matches)
+    if len(candidates) > 1:
+        raise _make_refusal(what, name, sorted(map(spell, candidates)), "say which one", code)
+    return candidates[0] if candidates else None
 
 
 def make_owner_key(owner: Identity | Team | None) -> str:
@@ -85,35 +91,41 @@ def describe_owner(owner_key: str) -> str:
     return str(Identity.objects.filter(did=owner_key).first() or owner_key)
 
 
-def owner_called(name: str) -> Q | None:
+def find_owner_filter(name: str) -> Q | None:
     """Return the filter for rows of the owner with this name or DID; None if there is no such owner.
 
     An account comes before a site of the same name, because another site chooses its name itself.
     """
-    known = list(Identity.objects.filter(Q(did=name) | Q(name=name)).only("did", "user"))
-    chosen = [one for one in known if one.did == name] or [one for one in known if one.user_id] or known
+    identities = list(Identity.objects.filter(Q(did=name) | Q(name=name)).only("did", "user"))
+    chosen = (
+        [identity for identity in identities if identity.did == name]
+        or [identity for identity in identities if identity.user_id]
+        or identities
+    )
     if chosen:
         return Q(owner__in=chosen)
     return Q(owner=None) if name == NOBODY else None
 
 
-def full_name(owner: Identity | None, name: str) -> str:
+def format_qualified_name(owner: Identity | None, name: str) -> str:
     """Return `owner/name`. An owner without an account appears as its DID, which nobody else has."""
     return f"{NOBODY if owner is None else owner.name if owner.user_id else owner.did}/{name}"
 
 
-def _ambiguous(what: str, name: str, owners: Sequence[int | None]) -> Refusal:
-    known = Identity.objects.in_bulk([key for key in owners if key])
-    choices = sorted(full_name(known[key] if key else None, name) for key in owners)
+def _build_ambiguity_refusal(what: str, name: str, owners: Sequence[int | None]) -> Refusal:
+    identities = Identity.objects.in_bulk([key for key in owners if key])
+    choices = sorted(format_qualified_name(identities[key] if key else None, name) for key in owners)
     return _make_refusal(what, name, choices, "give the owner too", "ambiguous")
 
 
 def _make_refusal(what: str, name: str, choices: list[str], advice: str, code: str) -> Refusal:
-    listed = ", ".join(choices[:SHOWN]) + (", ..." if len(choices) > SHOWN else "")
+    choices_text = ", ".join(choices[:CHOICES_SHOWN_MAX]) + (
+        ", ..." if len(choices) > CHOICES_SHOWN_MAX else ""
+    )
     return Refusal(
         code,
-        f"several {what} are called {name}: {listed}",
+        f"several {what} are called {name}: {choices_text}",
         status=409,
         hint=f"{advice}, as in {choices[0]}",
-        choices=choices[:SHOWN],
+        choices=choices[:CHOICES_SHOWN_MAX],
     )

@@ -22,7 +22,7 @@ PATH = re.compile(r"^(?:/|(?:/[A-Za-z0-9._-]+){1,16})$")
 NAME = re.compile(r"^[a-z][a-z0-9-]{0,31}$")
 # Every person has these capabilities, for their own account, tokens and teams. Their level in an organisation decides
 # whether they may change it or its teams. To create an organisation, they need /dms/organisation/new.
-OWN = (
+PERSONAL_CAPABILITIES = (
     "/public",
     "/dms/cap/check",
     "/dms/cap/inspect",
@@ -40,7 +40,7 @@ OWN = (
 
 
 @dataclass(frozen=True, slots=True)
-class BuiltIn:
+class BuiltInRole:
     """A role that every site has. Releases may add capabilities to it. `shown`: the words for pages."""
 
     title: str
@@ -49,7 +49,7 @@ class BuiltIn:
 
 
 _CONTRACTS = tuple(f"/dms/tokenomics/contract/{name}" for name in ("info", "list", "state"))
-_LOOK = (
+_READ_ONLY = (
     "/dms/allowance/list",
     "/dms/firewall/status",
     "/dms/node/allocation/inbox/health",
@@ -127,12 +127,12 @@ _MACHINE = (
     *_CONTRACTS,
 )
 # Programs compare the titles with those that earlier releases wrote, so a title never changes.
-BUILT_IN: dict[str, BuiltIn] = {
-    VIEWER: BuiltIn(
+BUILT_IN_ROLES: dict[str, BuiltInRole] = {
+    VIEWER: BuiltInRole(
         "Looks at the machines and at what her teams run; changes nothing.",
         (
-            *OWN,
-            *_LOOK,
+            *PERSONAL_CAPABILITIES,
+            *_READ_ONLY,
             *(
                 f"/dms/node/deployment/{name}"
                 for name in ("info", "list", "logs", "manifest", "open", "status")
@@ -140,11 +140,11 @@ BUILT_IN: dict[str, BuiltIn] = {
         ),
         "Viewers see the machines and the deployments of their teams. They change nothing.",
     ),
-    DEPLOYER: BuiltIn(
+    DEPLOYER: BuiltInRole(
         "Deploys, and looks after what she and her teams run.",
         (
-            *OWN,
-            *_LOOK,
+            *PERSONAL_CAPABILITIES,
+            *_READ_ONLY,
             "/dms/node/allocation",
             "/dms/node/container",
             "/dms/node/deployment",
@@ -154,64 +154,66 @@ BUILT_IN: dict[str, BuiltIn] = {
         ),
         "Deployers deploy, and manage their own deployments and those of their teams.",
     ),
-    OPERATOR: BuiltIn(
+    OPERATOR: BuiltInRole(
         "Runs the machines: what they offer, drain, quotas, logs, and whatever runs here.",
-        (*OWN, *_MACHINE, SEES_ALL),
+        (*PERSONAL_CAPABILITIES, *_MACHINE, SEES_ALL),
         "Operators manage the machines, and everything that runs on them.",
     ),
-    ADMIN: BuiltIn("A root of this node: may do everything.", ("/",), "Admins may do everything."),
+    ADMIN: BuiltInRole("A root of this node: may do everything.", ("/",), "Admins may do everything."),
 }
 
 
-def description_of(name: str, title: str) -> str:
+def describe_role(name: str, title: str) -> str:
     """Return the sentence that pages show about a role. A role that people have defined shows its title."""
-    return BUILT_IN[name].shown if name in BUILT_IN else title
+    return BUILT_IN_ROLES[name].shown if name in BUILT_IN_ROLES else title
 
 
-def normal(paths: Iterable[str]) -> tuple[str, ...]:
+def normalize_capabilities(paths: Iterable[str]) -> tuple[str, ...]:
     """Return the sorted paths without duplicates and without those that another one implies."""
-    wanted = sorted({path.strip() for path in paths})
+    unique_paths = sorted({path.strip() for path in paths})
     return tuple(
-        path for path in wanted if not any(implies(other, path) for other in wanted if other != path)
+        path
+        for path in unique_paths
+        if not any(implies(other, path) for other in unique_paths if other != path)
     )
 
 
-def same(one: Iterable[str], other: Iterable[str]) -> bool:
+def has_same_capabilities(paths: Iterable[str], other_paths: Iterable[str]) -> bool:
     """Say whether two sets of paths give the same rights."""
-    return normal(one) == normal(other)
+    return normalize_capabilities(paths) == normalize_capabilities(other_paths)
 
 
-def missing(held: Iterable[str], wanted: Iterable[str]) -> tuple[str, ...]:
+def list_missing_capabilities(held: Iterable[str], wanted: Iterable[str]) -> tuple[str, ...]:
     """Return those of `wanted` that no path of `held` implies."""
     paths = tuple(held)
     return tuple(path for path in wanted if not covered(paths, [path]))
 
 
-def path_faults(paths: Iterable[str], field: str = "Capabilities") -> list[Reason]:
+def check_capability_paths(paths: Iterable[str], field: str = "Capabilities") -> list[Reason]:
     """Return a reason for each fault of a set of paths."""
-    given = list(paths)
+    path_list = list(paths)
     hint = "a path begins with / and does not end with /, such as /dms/node/deployment"
-    found = [
+    reasons = [
         Reason("capability", f"{path[:80]!r} is not a capability path", field, hint=hint)
-        for path in given
+        for path in path_list
         if not PATH.match(path) or len(path) > 255
     ]
-    if not given:
-        found.append(Reason("capability", "at least one capability is needed", field, hint=hint))
-    if len(given) > PATHS_MAX:
-        found.append(
+    if not path_list:
+        reasons.append(Reason("capability", "at least one capability is needed", field, hint=hint))
+    if len(path_list) > PATHS_MAX:
+        reasons.append(
             Reason(
                 "capability",
                 "too many capabilities",
                 field,
                 needed=f"<= {PATHS_MAX}",
-                available=f"{len(given)}",
+                available=f"{len(path_list)}",
             )
         )
-    return found
+    return reasons
 
 
-def name_faults(name: str, field: str = "Name") -> list[Reason]:
+def check_role_name(name: str, field: str = "Name") -> list[Reason]:
     """Return the fault of a role's name, if any."""
     if NAME.match(name):
         return []

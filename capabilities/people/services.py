@@ -51,26 +51,26 @@ class OrganisationEntry(TypedDict):
     Teams: list[TeamEntry]
 
 
-def team_ids(identity: Identity) -> tuple[int, ...]:
-    """Return the ids of the identity's teams, read once per request (see `capabilities.services.remember`)."""
-    kept: tuple[int, ...] | None = identity.__dict__.get("_teams")
-    if kept is None:
+def list_team_ids(identity: Identity) -> tuple[int, ...]:
+    """Return the ids of the identity's teams, read once per request (see `capabilities.services.enable_rights_cache`)."""
+    ids: tuple[int, ...] | None = identity.__dict__.get("_teams")
+    if ids is None:
         memberships = TeamMembership.objects.filter(identity_id=identity.pk).order_by("team_id")
-        kept = tuple(memberships.values_list("team_id", flat=True))
+        ids = tuple(memberships.values_list("team_id", flat=True))
         if "_remembers" in identity.__dict__:
-            identity.__dict__["_teams"] = kept
-    return kept
+            identity.__dict__["_teams"] = ids
+    return ids
 
 
-def identity_named(key: str, hint: str) -> Identity:
+def resolve_identity(key: str, hint: str) -> Identity:
     """Return the person with this name, or the identity with this DID. Raises Refusal `not_found` with the hint."""
-    found = Identity.objects.filter(Q(did=key) | Q(name=key, kind=Identity.Kind.USER))[:2]
-    if len(found) != 1:
+    matches = Identity.objects.filter(Q(did=key) | Q(name=key, kind=Identity.Kind.USER))[:2]
+    if len(matches) != 1:
         raise Refusal("not_found", f"there is nobody called {key[:160]!r} here", hint=hint, status=404)
-    return found[0]
+    return matches[0]
 
 
-def team_lacks(identity: Identity, team_id: int, path: str) -> str:
+def describe_team_denial(identity: Identity, team_id: int, path: str) -> str:
     """Return why the identity's role in the team does not allow `path`; empty if it does."""
     row = (
         TeamMembership.objects.filter(identity=identity, team_id=team_id)
@@ -84,7 +84,7 @@ def team_lacks(identity: Identity, team_id: int, path: str) -> str:
     return f"{identity} has the role {row.role} in the team {row.team}, which does not include {path}"
 
 
-def team_get(identity: Identity, name: str) -> Team:
+def get_visible_team(identity: Identity, name: str) -> Team:
     """Return the team with the name `organisation/team`. Raises Refusal if it is missing.
 
     To people outside the organisation, an existing team looks missing too.
@@ -93,28 +93,28 @@ def team_get(identity: Identity, name: str) -> Team:
     rows = Team.objects.select_related("organisation").filter(organisation__name=organisation, name=team)
     if not is_root(identity):
         rows = rows.filter(organisation__memberships__identity=identity)
-    found = rows.first()
-    if found is None:
+    row = rows.first()
+    if row is None:
         refusal = not_found("team", name[:130])
         refusal.hint = (
             f"give it as ORGANISATION/TEAM; `{DMS} team list` shows the teams of your organisations"
         )
         raise refusal
-    return found
+    return row
 
 
-def organisation_get(identity: Identity, name: str) -> Organisation:
+def get_visible_organisation(identity: Identity, name: str) -> Organisation:
     """Return an organisation. Raises Refusal if it is missing, or if the identity is not a member."""
     rows = Organisation.objects.filter(name=name)
     if not is_root(identity):
         rows = rows.filter(memberships__identity=identity)
-    found = rows.first()
-    if found is None:
+    organisation = rows.first()
+    if organisation is None:
         raise not_found("organisation", name[:64])
-    return found
+    return organisation
 
 
-def level_of(identity: Identity, organisation: Organisation) -> str:
+def get_membership_level(identity: Identity, organisation: Organisation) -> str:
     """Return the identity's level in the organisation. A root has the rights of an owner."""
     if is_root(identity):
         return Membership.Level.OWNER
@@ -122,30 +122,30 @@ def level_of(identity: Identity, organisation: Organisation) -> str:
     return row.level if row is not None else ""
 
 
-def require_level(identity: Identity, organisation: Organisation, *levels: str) -> None:
+def require_membership_level(identity: Identity, organisation: Organisation, *levels: str) -> None:
     """Refuse unless the identity has one of `levels` in the organisation; by default, owner or admin."""
-    enough = levels or MANAGERS
-    if level_of(identity, organisation) not in enough:
-        words = " or ".join(enough)
+    accepted_levels = levels or MANAGERS
+    if get_membership_level(identity, organisation) not in accepted_levels:
+        levels_text = " or ".join(accepted_levels)
         raise Refusal(
             "not_authorized",
-            f"{identity} may not change {organisation}: only an {words} of it may",
+            f"{identity} may not change {organisation}: only an {levels_text} of it may",
             status=403,
-            hint=f"ask one of: {', '.join(_who(organisation, enough)) or 'an administrator of this node'}",
+            hint=f"ask one of: {', '.join(_list_member_names(organisation, accepted_levels)) or 'an administrator of this node'}",
         )
 
 
-def _who(organisation: Organisation, levels: tuple[str, ...]) -> list[str]:
+def _list_member_names(organisation: Organisation, levels: tuple[str, ...]) -> list[str]:
     rows = organisation.memberships.filter(level__in=levels).select_related("identity")
     return [row.identity.name for row in rows[:5]]
 
 
-def organisation_new(identity: Identity, name: str) -> Organisation:
+def create_organisation(identity: Identity, name: str) -> Organisation:
     """Create an organisation with the identity as its owner."""
-    _named(name)
+    _validate_name(name)
     with transaction.atomic():
-        organisation, made = Organisation.objects.get_or_create(name=name)
-        if not made:
+        organisation, created = Organisation.objects.get_or_create(name=name)
+        if not created:
             raise Refusal(
                 "taken", f"there is an organisation {name} already", status=409, hint="choose another name"
             )
@@ -156,82 +156,82 @@ def organisation_new(identity: Identity, name: str) -> Organisation:
     return organisation
 
 
-def organisation_remove(identity: Identity, name: str) -> None:
+def remove_organisation(identity: Identity, name: str) -> None:
     """Remove an organisation and its teams. The teams' deployments and volumes stay with their owners."""
-    organisation = organisation_get(identity, name)
-    require_level(identity, organisation, Membership.Level.OWNER)
+    organisation = get_visible_organisation(identity, name)
+    require_membership_level(identity, organisation, Membership.Level.OWNER)
     organisation.delete()
 
 
-def organisation_member(identity: Identity, name: str, who: Identity, level: str) -> None:
-    """Set the level of `who` in an organisation. An empty level removes them from it and its teams.
+def set_organisation_member(identity: Identity, name: str, member: Identity, level: str) -> None:
+    """Set the level of `member` in an organisation. An empty level removes them from it and its teams.
 
-    Either answers a request of `who` to join.
+    Either answers a request of `member` to join.
     """
-    organisation = organisation_get(identity, name)
-    present = Membership.objects.filter(organisation=organisation, identity=who).first()
+    organisation = get_visible_organisation(identity, name)
+    present = Membership.objects.filter(organisation=organisation, identity=member).first()
     owner = Membership.Level.OWNER
     if level and level not in Membership.Level.values:
         text = f"{level[:20]!r} is not a level"
-        raise _invalid("Level", text, f"use one of {', '.join(Membership.Level.values)}")
-    leaves = not level and who.pk == identity.pk
+        raise _build_field_refusal("Level", text, f"use one of {', '.join(Membership.Level.values)}")
+    leaves = not level and member.pk == identity.pk
     if not leaves:
         touches_owner = level == owner or (present is not None and present.level == owner)
-        require_level(identity, organisation, *((owner,) if touches_owner else ()))
+        require_membership_level(identity, organisation, *((owner,) if touches_owner else ()))
     with transaction.atomic():
         others = Membership.objects.select_for_update().filter(organisation=organisation, level=owner)
         steps_down = present is not None and present.level == owner and level != owner
-        if steps_down and not others.exclude(identity=who).exists():
-            text = f"{who} is the only owner of {organisation}"
+        if steps_down and not others.exclude(identity=member).exists():
+            text = f"{member} is the only owner of {organisation}"
             raise Refusal("last_owner", text, status=409, hint="make somebody else an owner first")
-        JoinRequest.objects.filter(organisation=organisation, identity=who).delete()
+        JoinRequest.objects.filter(organisation=organisation, identity=member).delete()
         if level:
             Membership.objects.update_or_create(
-                organisation=organisation, identity=who, defaults={"level": level}
+                organisation=organisation, identity=member, defaults={"level": level}
             )
         else:
-            TeamMembership.objects.filter(team__organisation=organisation, identity=who).delete()
-            Membership.objects.filter(organisation=organisation, identity=who).delete()
+            TeamMembership.objects.filter(team__organisation=organisation, identity=member).delete()
+            Membership.objects.filter(organisation=organisation, identity=member).delete()
 
 
-def team_new(identity: Identity, name: str) -> Team:
+def create_team(identity: Identity, name: str) -> Team:
     """Create the team `organisation/team`."""
-    first, _, second = name.partition("/")
-    organisation = organisation_get(identity, first)
-    require_level(identity, organisation)
-    _named(second)
-    team, made = Team.objects.get_or_create(organisation=organisation, name=second)
-    if not made:
+    organisation_name, _, team_name = name.partition("/")
+    organisation = get_visible_organisation(identity, organisation_name)
+    require_membership_level(identity, organisation)
+    _validate_name(team_name)
+    team, created = Team.objects.get_or_create(organisation=organisation, name=team_name)
+    if not created:
         raise Refusal("taken", f"there is a team {team} already", status=409, hint="choose another name")
     return team
 
 
-def team_remove(identity: Identity, name: str) -> None:
+def remove_team(identity: Identity, name: str) -> None:
     """Remove a team. Its deployments and volumes stay with their owners."""
-    team = team_get(identity, name)
-    require_level(identity, team.organisation)
+    team = get_visible_team(identity, name)
+    require_membership_level(identity, team.organisation)
     team.delete()
 
 
-def team_member(identity: Identity, name: str, who: Identity, role: Role | None) -> None:
+def set_team_member(identity: Identity, name: str, member: Identity, role: Role | None) -> None:
     """Give a member of the organisation a role in a team. With `role` None, remove them from the team."""
-    team = team_get(identity, name)
-    if role is not None or who.pk != identity.pk:
-        require_level(identity, team.organisation)
+    team = get_visible_team(identity, name)
+    if role is not None or member.pk != identity.pk:
+        require_membership_level(identity, team.organisation)
     if role is None:
-        TeamMembership.objects.filter(team=team, identity=who).delete()
+        TeamMembership.objects.filter(team=team, identity=member).delete()
         return
-    if not team.organisation.memberships.filter(identity=who).exists():
+    if not team.organisation.memberships.filter(identity=member).exists():
         raise Refusal(
             "not_a_member",
-            f"{who} is not a member of {team.organisation}",
+            f"{member} is not a member of {team.organisation}",
             status=409,
-            hint=f"add them first: {DMS} team member {team.organisation} {who} member",
+            hint=f"add them first: {DMS} team member {team.organisation} {member} member",
         )
-    TeamMembership.objects.update_or_create(team=team, identity=who, defaults={"role": role})
+    TeamMembership.objects.update_or_create(team=team, identity=member, defaults={"role": role})
 
 
-def organisations_visible_to(identity: Identity) -> list[OrganisationEntry]:
+def list_visible_organisations(identity: Identity) -> list[OrganisationEntry]:
     """Return the identity's organisations (for a root, all) with their members and teams."""
     rows = Organisation.objects.prefetch_related(
         "memberships__identity",
@@ -251,7 +251,7 @@ def organisations_visible_to(identity: Identity) -> list[OrganisationEntry]:
             "Name": row.name,
             "Level": levels[row.pk],
             "Open": row.open,
-            "Asks": [one.identity.name for one in row.join_requests.all()]
+            "Asks": [join_request.identity.name for join_request in row.join_requests.all()]
             if root or levels[row.pk] in MANAGERS
             else [],
             "Members": [{"Name": m.identity.name, "Level": m.level} for m in row.memberships.all()],
@@ -269,14 +269,14 @@ def organisations_visible_to(identity: Identity) -> list[OrganisationEntry]:
     ]
 
 
-def _named(name: str) -> None:
+def _validate_name(name: str) -> None:
     if not NAME.match(name):
-        raise _invalid(
+        raise _build_field_refusal(
             "Name", f"{name[:80]!r} cannot be a name", "use at most 64 letters, digits, '.', '_' and '-'"
         )
 
 
-def _invalid(field: str, text: str, hint: str) -> Refusal:
+def _build_field_refusal(field: str, text: str, hint: str) -> Refusal:
     return Refusal(
         "invalid_request", text, status=422, hint=hint, reasons=(Reason("value", text, field, hint=hint),)
     )

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -26,26 +26,26 @@ MIB: Final = 1 << 20
 ENGINE_ROOT: Final = "work/engine-root"
 
 
-def home_root() -> Path:
+def get_home_root() -> Path:
     """Return the folder of the site that this process belongs to."""
     return Path(os.environ.get("DMS_HOME") or "~/.dms").expanduser()
 
 
-def engine_root(home: Path) -> Path | None:
+def find_engine_root(home: Path) -> Path | None:
     """Return the fullest folder in which this machine's engine keeps images or containers; None if unknown."""
     try:
-        return fullest((home / ENGINE_ROOT).read_text().splitlines())
+        return find_least_free_folder((home / ENGINE_ROOT).read_text().splitlines())
     except OSError:
         return None
 
 
-def fullest(folders: Iterable[str]) -> Path | None:
+def find_least_free_folder(folders: Iterable[str]) -> Path | None:
     """Return the one of the existing folders whose disk has the least free space."""
-    found = [path for path in map(Path, folders) if path.is_absolute() and os.path.isdir(path)]  # noqa: PTH112
-    return min(found, key=lambda path: free_bytes(path) or 0, default=None)
+    existing = [path for path in map(Path, folders) if path.is_absolute() and os.path.isdir(path)]  # noqa: PTH112
+    return min(existing, key=lambda path: measure_free_bytes(path) or 0, default=None)
 
 
-def engine_root_note(home: Path, *folders: str) -> None:
+def record_engine_roots(home: Path, *folders: str) -> None:
     """Store the engine's folders for all processes of the site. There are none if it is not on this machine."""
     file, root = home / ENGINE_ROOT, "\n".join(folders)
     if not file.exists() or file.read_text() != root:
@@ -53,7 +53,7 @@ def engine_root_note(home: Path, *folders: str) -> None:
         file.write_text(root)
 
 
-def free_bytes(place: Path) -> int | None:
+def measure_free_bytes(place: Path) -> int | None:
     """Return the free bytes on the disk of `place`, or of the nearest existing folder above it; None if unknown."""
     for folder in (place, *place.parents):
         try:
@@ -65,31 +65,31 @@ def free_bytes(place: Path) -> int | None:
     return None
 
 
-def disk_full(error: BaseException | None, home: Path | None = None) -> Refusal | None:
+def find_disk_full_refusal(error: BaseException | None, home: Path | None = None) -> Refusal | None:
     """Return the refusal for an error that a full disk has caused; None for any other error."""
-    root = home or home_root()
-    for fault in _chain(error):
-        if isinstance(fault, Refusal):
-            if fault.code == CODE:
-                return fault
-        elif isinstance(fault, OSError) and fault.errno in FULL:
-            return refusal(
-                Path(os.fsdecode(fault.filename)) if isinstance(fault.filename, str | bytes) else root
+    root = home or get_home_root()
+    for cause in _iter_causes(error):
+        if isinstance(cause, Refusal):
+            if cause.code == CODE:
+                return cause
+        elif isinstance(cause, OSError) and cause.errno in FULL:
+            return build_disk_full_refusal(
+                Path(os.fsdecode(cause.filename)) if isinstance(cause.filename, str | bytes) else root
             )
-        elif type(fault).__name__ == "DiskFull":  # PostgreSQL's own disk, perhaps on another machine
-            return refusal(None)
-        elif isinstance(fault, sqlite3.Error) and _sqlite_full(fault, root):
-            return refusal(root)
+        elif type(cause).__name__ == "DiskFull":  # PostgreSQL's own disk, perhaps on another machine
+            return build_disk_full_refusal(None)
+        elif isinstance(cause, sqlite3.Error) and _is_sqlite_disk_full(cause, root):
+            return build_disk_full_refusal(root)
     return None
 
 
-def refusal(place: Path | None) -> Refusal:
+def build_disk_full_refusal(place: Path | None) -> Refusal:
     """Return the refusal for a full disk at `place`; None means the disk of the database server."""
     needed = NUMBERS.home_min_free_bytes // MIB
     if place is None:
         what = "the disk of the database server is full"
     else:
-        free = free_bytes(place)
+        free = measure_free_bytes(place)
         left = "" if free is None else f": {free // MIB} MiB are free"
         what = f"the disk that holds {place} is full{left}, {needed} MiB are needed"
     return Refusal(
@@ -102,24 +102,24 @@ def refusal(place: Path | None) -> Refusal:
     )
 
 
-def demand_room() -> None:
+def require_free_disk() -> None:
     """Refuse new work while the disk of the site's home has less room than the site needs for itself."""
-    root = home_root()
-    free = free_bytes(root)
+    root = get_home_root()
+    free = measure_free_bytes(root)
     if free is not None and free < NUMBERS.home_min_free_bytes:
-        raise refusal(root)
+        raise build_disk_full_refusal(root)
 
 
-def _sqlite_full(fault: sqlite3.Error, root: Path) -> bool:
-    code = getattr(fault, "sqlite_errorcode", 0) & 0xFF
+def _is_sqlite_disk_full(error: sqlite3.Error, root: Path) -> bool:
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     if code == SQLITE_FULL:
         return True
     # If only the files beside the database cannot grow, SQLite reports one of these other codes.
-    free = free_bytes(root)
+    free = measure_free_bytes(root)
     return code in SQLITE_MAYBE and free is not None and free < MIB
 
 
-def _chain(error: BaseException | None) -> Iterator[BaseException]:
+def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:
     seen: set[int] = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))

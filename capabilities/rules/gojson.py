@@ -35,14 +35,14 @@ _search = _special.search
 _SHORT = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
-class JsonFault(Refusal, ValueError):
+class InvalidJsonError(Refusal, ValueError):
     """The bytes are not JSON, or do not have the expected structure; `detail` says where."""
 
     def __init__(self, detail: str, hint: str = "") -> None:
         Refusal.__init__(self, "invalid_message", detail, hint=hint)
 
 
-def _escaped(match: re.Match[str]) -> str:
+def _escape_match(match: re.Match[str]) -> str:
     char = match.group()
     short = _SHORT.get(char)
     if short is not None:
@@ -54,7 +54,7 @@ def quote(text: str) -> str:
     """Return `text` as a JSON string literal, quotes included."""
     if _search(text) is None:
         return f'"{text}"'
-    return f'"{_special.sub(_escaped, text)}"'
+    return f'"{_special.sub(_escape_match, text)}"'
 
 
 def quote_bytes(data: bytes) -> str:
@@ -89,53 +89,57 @@ def dumpb(value: Any) -> bytes:
     return dumps(value).encode()
 
 
-def well_formed(text: str) -> str:
+def replace_surrogates(text: str) -> str:
     """Return `text` with each byte that is not UTF-8 replaced by U+FFFD, as a reader would see it."""
     return text if text.isascii() else _surrogate.sub("\ufffd", text)
 
 
-def _decoded(data: bytes) -> str:
+def _decode_utf8(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
         detail = f"not UTF-8: {error.reason} at byte {error.start} (0x{data[error.start]:02x})"
-        raise JsonFault(detail, "JSON is UTF-8; send other bytes as base64.") from None
+        raise InvalidJsonError(detail, "JSON is UTF-8; send other bytes as base64.") from None
 
 
-def _cleaned(value: Any) -> Any:
+def _replace_nested_surrogates(value: Any) -> Any:
     if isinstance(value, str):
         return _surrogate.sub("\ufffd", value)
     if isinstance(value, list):
-        return [_cleaned(item) for item in value]
+        return [_replace_nested_surrogates(item) for item in value]
     if isinstance(value, dict):
-        return {_surrogate.sub("\ufffd", key): _cleaned(item) for key, item in value.items()}
+        return {
+            _surrogate.sub("\ufffd", key): _replace_nested_surrogates(item) for key, item in value.items()
+        }
     return value
 
 
-def _no_constant(name: str) -> Any:
+def _reject_constant(name: str) -> Any:
     raise ValueError(f"{name} is not JSON")
 
 
-def _finite(text: str) -> float:
+def _parse_finite_float(text: str) -> float:
     number = float(text)
     if number in (float("inf"), float("-inf")):
         raise ValueError(f"{text[:40]} is out of range")
     return number
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
+def _require_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
         # JSON readers differ in which of the two they use, so one could check another value than the next one uses.
         seen: set[str] = set()
         for name, _ in pairs:
             if name in seen:
-                raise JsonFault(f"the name {name[:40]!r} is given twice", "Give it once.")
+                raise InvalidJsonError(f"the name {name[:40]!r} is given twice", "Give it once.")
             seen.add(name)
-    return found
+    return fields
 
 
-_decode = json.JSONDecoder(parse_constant=_no_constant, parse_float=_finite, object_pairs_hook=_once).decode
+_decode = json.JSONDecoder(
+    parse_constant=_reject_constant, parse_float=_parse_finite_float, object_pairs_hook=_require_unique_keys
+).decode
 
 
 def require_bounded_depth(value: Any) -> None:
@@ -152,95 +156,99 @@ def require_bounded_depth(value: Any) -> None:
 
 
 def loads(data: bytes, *, max_bytes: int) -> Any:
-    """Return the JSON value in `data`, which has at most `max_bytes` bytes. Raises JsonFault."""
+    """Return the JSON value in `data`, which has at most `max_bytes` bytes. Raises InvalidJsonError."""
     if len(data) > max_bytes:
-        raise JsonFault(f"{len(data)} bytes of JSON, {max_bytes} are allowed", "Send less at a time.")
-    text = _decoded(data)
+        raise InvalidJsonError(f"{len(data)} bytes of JSON, {max_bytes} are allowed", "Send less at a time.")
+    text = _decode_utf8(data)
     try:
         value = _decode(text)
         if len(data) > 2 * DEPTH_MAX:
             require_bounded_depth(value)
         # Only \ud8xx escapes give surrogates. Searching for an escape is faster than visiting every value.
         if b"\\u" in data:
-            value = _cleaned(value)
+            value = _replace_nested_surrogates(value)
     except RecursionError:
-        raise JsonFault("the JSON is nested too deeply") from None
-    except JsonFault:
+        raise InvalidJsonError("the JSON is nested too deeply") from None
+    except InvalidJsonError:
         raise
     except ValueError as error:
-        raise JsonFault(f"not JSON: {error}") from None
+        raise InvalidJsonError(f"not JSON: {error}") from None
     return value
 
 
-def members(value: Any, known: frozenset[str], where: str) -> dict[str, Any]:
-    """Return the object `value` with the names in `known`, which are compared without case. Drop other members.
+def read_json_fields(value: Any, field_names: frozenset[str], where: str) -> dict[str, Any]:
+    """Return the object `value` with the names in `field_names`, which are compared without case. Drop other members.
 
-    Raises JsonFault if `value` is not an object, or if it has a member twice in different case.
+    Raises InvalidJsonError if `value` is not an object, or if it has a member twice in different case.
     """
     if type(value) is not dict:
-        raise JsonFault(f"{where}: an object is needed, {kind(value)} was given")
-    if known.issuperset(value):
+        raise InvalidJsonError(f"{where}: an object is needed, {describe_json_type(value)} was given")
+    if field_names.issuperset(value):
         return value
-    found: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for name, item in value.items():
-        folded = name if name in known else name.casefold()
-        if folded in known:
-            if folded in found:
-                raise JsonFault(f"{where}.{folded} is given twice", "Names are compared without case.")
-            found[folded] = item
-    return found
+        folded = name if name in field_names else name.casefold()
+        if folded in field_names:
+            if folded in fields:
+                raise InvalidJsonError(f"{where}.{folded} is given twice", "Names are compared without case.")
+            fields[folded] = item
+    return fields
 
 
-def kind(value: Any) -> str:
+def describe_json_type(value: Any) -> str:
     """Return the JSON name of `value`'s type, for messages."""
     names = {dict: "an object", list: "a list", str: "a string", bool: "a boolean", type(None): "null"}
     return names.get(type(value), "a number")
 
 
-def text_of(value: Any, where: str) -> str:
+def read_json_string(value: Any, where: str) -> str:
     """Return a string member; empty if it is missing or null."""
     if type(value) is str:
         return value
     if value is None:
         return ""
-    raise JsonFault(f"{where}: a string is needed, {kind(value)} was given")
+    raise InvalidJsonError(f"{where}: a string is needed, {describe_json_type(value)} was given")
 
 
-def texts_of(value: Any, where: str) -> tuple[str, ...]:
+def read_json_strings(value: Any, where: str) -> tuple[str, ...]:
     """Return a list of strings; empty if it is missing or null."""
     if value is None:
         return ()
     if type(value) is not list:
-        raise JsonFault(f"{where}: a list of strings is needed, {kind(value)} was given")
+        raise InvalidJsonError(f"{where}: a list of strings is needed, {describe_json_type(value)} was given")
     for item in value:
         if type(item) is not str:
-            raise JsonFault(f"{where}: a list of strings is needed, it holds {kind(item)}")
+            raise InvalidJsonError(
+                f"{where}: a list of strings is needed, it holds {describe_json_type(item)}"
+            )
     return tuple(value)
 
 
-def uint64_of(value: Any, where: str) -> int:
+def read_json_uint64(value: Any, where: str) -> int:
     """Return an unsigned 64-bit number; 0 if it is missing or null."""
     if type(value) is int and 0 <= value <= UINT64_MAX:
         return value
     if value is None:
         return 0
-    raise JsonFault(
+    raise InvalidJsonError(
         f"{where}: an integer from 0 to {UINT64_MAX} is needed", "Write it without quotes, point or exponent."
     )
 
 
-def stored_of(value: Any) -> int | None:
+def read_storable_int(value: Any) -> int | None:
     """Return `value` if it is an integer from 0 to the largest that a database can hold, else None."""
     return value if type(value) is int and 0 <= value <= INT64_MAX else None
 
 
-def bytes_of(value: Any, where: str) -> bytes | None:
+def read_json_bytes(value: Any, where: str) -> bytes | None:
     """Return the bytes of a base64 member; None if it is missing or null."""
     if value is None:
         return None
     if type(value) is not str:
-        raise JsonFault(f"{where}: base64 is needed, {kind(value)} was given")
+        raise InvalidJsonError(f"{where}: base64 is needed, {describe_json_type(value)} was given")
     try:
         return a2b_base64(value, strict_mode=True)
     except (Base64Error, ValueError) as error:
-        raise JsonFault(f"{where}: not base64: {error}", "Use the standard alphabet with padding.") from None
+        raise InvalidJsonError(
+            f"{where}: not base64: {error}", "Use the standard alphabet with padding."
+        ) from None

@@ -11,7 +11,7 @@ CLOUD_HOSTS: Final = (IPv4Network("168.63.129.16/32"), IPv4Network("192.0.0.192/
 TRANSLATED: Final = IPv6Network("64:ff9b::/96")
 
 
-def loopback(host: str) -> bool:
+def is_loopback_host(host: str) -> bool:
     """Say whether `host` is a loopback address or name: only this machine reaches a listener there."""
     try:
         return ip_address(host).is_loopback
@@ -27,4 +27,8 @@ def is_public(text: str) -> bool:
         if address in TRANSLATED:
             inner = IPv4Address(int(address) & 0xFFFFFFFF)
         address = inner or address
-    return address.is_global and not address.is_multicast and not any(address in one for one in CLOUD_HOSTS)
+    return (
+        address.is_global
+        and not address.is_multicast
+        and not any(address in network for network in CLOUD_HOSTS)
+    )

@@ -82,23 +82,23 @@ class Refusal(Exception):
         self.members = members
 
     @staticmethod
-    def of_problem(problem: object, code: str = "refused", detail: str = "it was refused") -> Refusal:
+    def from_problem(problem: object, code: str = "refused", detail: str = "it was refused") -> Refusal:
         """Return the refusal in a problem document of somebody else, which may lack any member or be none at all."""
-        members = problem if isinstance(problem, dict) else {}
-        status = members.get("status")
+        fields = problem if isinstance(problem, dict) else {}
+        status = fields.get("status")
         return Refusal(
-            str(members.get("type", "")).rpartition(":")[2] or code,
-            str(members.get("detail", detail))[:DETAIL_MAX],
+            str(fields.get("type", "")).rpartition(":")[2] or code,
+            str(fields.get("detail", detail))[:DETAIL_MAX],
             status=status if isinstance(status, int) else 409,
-            hint=str(members.get("hint", ""))[:DETAIL_MAX],
+            hint=str(fields.get("hint", ""))[:DETAIL_MAX],
         )
 
     @property
-    def told(self) -> str:
+    def detail_with_hint(self) -> str:
         """The detail with the hint, for pages."""
         return f"{self.detail}. {self.hint}".strip()
 
-    def problem(self) -> dict[str, Any]:
+    def to_problem(self) -> dict[str, Any]:
         """Return the RFC 9457 problem document."""
         document: dict[str, Any] = {
             "type": f"urn:dms:problem:{self.code}",

@@ -14,7 +14,7 @@ _answers: Final[ContextVar[dict[Hashable, object] | None]] = ContextVar("snapsho
 
 
 @contextmanager
-def snapshot() -> Iterator[None]:
+def cache_reads() -> Iterator[None]:
     """Let the functions with `read_once` repeat their first answers. Use it within one short transaction."""
     token = _answers.set({})
     try:
@@ -37,7 +37,7 @@ def read_once(read: Callable[[*Arguments], Answer]) -> Callable[[*Arguments], An
     return remembering
 
 
-def outdate() -> None:
+def invalidate_cached_reads() -> None:
     """Let the snapshot read everything again, after a write that changes one of its answers."""
     if answers := _answers.get():
         answers.clear()

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 
 # A holder is a person, or a group and its member, such as another site and one of its people. The members of
@@ -19,7 +19,7 @@ Holder = tuple[Hashable, ...]
 Release = Callable[[], None]
 
 
-def part(total: int, others: int) -> int:
+def compute_holder_limit(total: int, others: int) -> int:
     """Return how much of a supply one holder may have, while the others hold so much."""
     return max(0, total - others + 1) // 2
 
@@ -37,26 +37,28 @@ class Holdings:
             if not self._held[holder[:length]]:
                 del self._held[holder[:length]]
 
-    def of(self, holder: Holder) -> int:
+    def count_held(self, holder: Holder) -> int:
         """Return how much the holder has."""
         return self._held[holder]
 
-    def limit(self, holder: Holder, total: int) -> int:
+    def compute_limit(self, holder: Holder, total: int) -> int:
         """Return how much the holder may have now."""
         for length in range(len(holder)):
-            total = part(total, self._held[holder[:length]] - self._held[holder[: length + 1]])
+            total = compute_holder_limit(
+                total, self._held[holder[:length]] - self._held[holder[: length + 1]]
+            )
         return total
 
-    def has_room(self, holder: Holder, total: int) -> bool:
+    def has_capacity(self, holder: Holder, total: int) -> bool:
         """Return whether the holder may have one more."""
-        return self.of(holder) < self.limit(holder, total)
+        return self.count_held(holder) < self.compute_limit(holder, total)
 
 
 @dataclass(slots=True)
 class Supply:
     """A supply whose size is the number called `setting`. `what` is its plural, and the rest is for its refusal.
 
-    `demand` is for what the database counts. `capabilities.limits.supplies` counts what processes hold.
+    `require_capacity` is for what the database counts. `capabilities.limits.supplies` counts what processes hold.
     """
 
     what: str
@@ -71,13 +73,13 @@ class Supply:
         """The size of the supply."""
         return int(getattr(NUMBERS, self.setting))
 
-    def demand(self, *, own: int, used: int, wanted: int = 1) -> None:
+    def require_capacity(self, *, own: int, used: int, wanted: int = 1) -> None:
         """Raise Refusal unless a holder who has `own` may have more. `used` is what all have together."""
-        limit = part(self.total, used - own)
+        limit = compute_holder_limit(self.total, used - own)
         if own + wanted > limit:
-            raise self.refusal(own, limit)
+            raise self.build_refusal(own, limit)
 
-    def refusal(self, own: int, limit: int) -> Refusal:
+    def build_refusal(self, own: int, limit: int) -> Refusal:
         """Return the refusal for a holder who has `own` and may have `limit`."""
         variable = f"DMS_{self.setting.upper()}"
         detail = (

@@ -32,7 +32,7 @@ _LOOSE = re.compile(
 )
 
 
-def nanoseconds(text: str) -> Decimal | None:
+def parse_span_ns(text: str) -> Decimal | None:
     """Return the exact length of the span in `text`; None if it is not a span."""
     text = text.strip()
     if len(text) > TEXT_MAX or not _WHOLE.fullmatch(text):
@@ -40,19 +40,19 @@ def nanoseconds(text: str) -> Decimal | None:
     return sum((Decimal(number) * UNITS_NS[unit] for number, unit in _PART.findall(text)), Decimal(0))
 
 
-def seconds(text: str) -> float | None:
+def parse_span_seconds(text: str) -> float | None:
     """Return the length of the span in `text` in seconds; None if it is not a span."""
-    found = nanoseconds(text)
-    return None if found is None else float(found / 10**9)
+    span_ns = parse_span_ns(text)
+    return None if span_ns is None else float(span_ns / 10**9)
 
 
-def moment(text: str) -> datetime | None:
+def parse_timestamp(text: str) -> datetime | None:
     """Return the point in time in `text`; None if it is not one."""
     text = text.strip()
     if len(text) > TEXT_MAX or not text[:4].isdigit():
         return None
     try:
-        found = datetime.fromisoformat(text)
+        timestamp = datetime.fromisoformat(text)
     except ValueError:
         match = _LOOSE.fullmatch(text)
         if match is None:
@@ -60,27 +60,27 @@ def moment(text: str) -> datetime | None:
         year, month, day, hour, minute, second, part, zone = match.groups()
         plain = f"{year}-{month:0>2}-{day:0>2}T{hour:0>2}:{minute:0>2}:{second or '0':0>2}.{part or '0':0<6}"
         try:
-            found = datetime.fromisoformat(f"{plain}{zone or ''}")
+            timestamp = datetime.fromisoformat(f"{plain}{zone or ''}")
         except ValueError:
             return None
-    return found if found.tzinfo else found.replace(tzinfo=UTC)
+    return timestamp if timestamp.tzinfo else timestamp.replace(tzinfo=UTC)
 
 
-def point(name: str, text: str, now: datetime, *, ahead: bool = False) -> datetime:
+def parse_time_or_span(name: str, text: str, now: datetime, *, ahead: bool = False) -> datetime:
     """Return the point in time in `text`, in UTC. Raises Refusal that names the member `name`.
 
     A span means so long before `now`, or after it with `ahead`.
     """
-    span = seconds(text)
+    span = parse_span_seconds(text)
     try:
         if span is not None:
             return (now + timedelta(seconds=span if ahead else -span)).astimezone(UTC)
-        if (found := moment(text)) is not None:
-            return found.astimezone(UTC)
+        if (timestamp := parse_timestamp(text)) is not None:
+            return timestamp.astimezone(UTC)
     except OverflowError:
         pass
-    said, hint = f"{name}: {text[:TEXT_MAX]!r} is neither a time nor a span", HINT_AHEAD if ahead else HINT
-    raise Refusal("invalid_request", said, hint=hint, reasons=(Reason("time", said, name, hint=hint),))
+    message, hint = f"{name}: {text[:TEXT_MAX]!r} is neither a time nor a span", HINT_AHEAD if ahead else HINT
+    raise Refusal("invalid_request", message, hint=hint, reasons=(Reason("time", message, name, hint=hint),))
 
 
 NS = 1_000_000_000
@@ -89,6 +89,6 @@ DAY_S = 86_400.0
 LAST_S = 253_402_300_799
 
 
-def moment_of(ns: int) -> datetime:
+def ns_to_datetime(ns: int) -> datetime:
     """Return a number of nanoseconds since 1970 as a time in UTC, at most the last second of Python's calendar."""
     return datetime.fromtimestamp(min(ns / NS, LAST_S), UTC)

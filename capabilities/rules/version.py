@@ -7,25 +7,27 @@ from typing import Final
 
 # Sites tell it to each other. `deploy/package.py` refuses a git tag that differs.
 RELEASE: Final = "0.5.0"
-NUMBERS = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", re.ASCII)
+VERSION_PATTERN = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", re.ASCII)
 
 
-def version() -> str:
+def get_release_version() -> str:
     """Return the version of this software."""
     return RELEASE
 
 
-def same(one: str, other: str) -> bool:
+def is_same_version(own: str, other: str) -> bool:
     """Say whether two nodes of a site can work together. The hash of the code counts only where both have one."""
-    (here, _, code_here), (there, _, code_there) = one.partition("-"), other.partition("-")
-    return here == there and (code_here == code_there or "" in (code_here, code_there))
+    (own_release, _, own_hash), (other_release, _, other_hash) = own.partition("-"), other.partition("-")
+    return own_release == other_release and (own_hash == other_hash or "" in (own_hash, other_hash))
 
 
-def reaches(theirs: str, least: str) -> bool:
-    """Say whether `theirs`, the version that another site reported, is at least `least`.
+def is_version_at_least(reported: str, minimum: str) -> bool:
+    """Say whether `reported`, the version that another site reported, is at least `minimum`.
 
     A missing or invalid version counts as old, so that the site gets only messages that every release understands.
     """
-    there, needed = NUMBERS.match(theirs), NUMBERS.match(least)
-    assert needed, least
-    return there is not None and tuple(map(int, there.groups())) >= tuple(map(int, needed.groups()))
+    reported_match, minimum_match = VERSION_PATTERN.match(reported), VERSION_PATTERN.match(minimum)
+    assert minimum_match, minimum
+    return reported_match is not None and tuple(map(int, reported_match.groups())) >= tuple(
+        map(int, minimum_match.groups())
+    )

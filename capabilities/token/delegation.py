@@ -6,14 +6,14 @@ import time
 from collections.abc import Iterable
 
 from capabilities import services
-from capabilities.anchor.contexts import context_get, name_of
+from capabilities.anchor.contexts import load_context, resolve_context_name
 from capabilities.anchor.rules.issuance import SelfSign
 from capabilities.key.rules.keys import Signer
 from capabilities.rules.refusal import Reason, not_found
 from capabilities.token.rules.tokens import Token
 
 
-def delegate_received(
+def delegate_received_tokens(
     context: str,
     key: Signer,
     *,
@@ -32,16 +32,16 @@ def delegate_received(
     each expires with its anchor. They are for use on other sites, and are stored so that people can list, renew and
     revoke them. If no anchor covers everything, raises Refusal with a reason for each wrong field.
     """
-    found = context_get(context)
-    held = found.list_roots(time.time_ns()).provide
+    issuer_context = load_context(context)
+    anchors = issuer_context.list_roots(time.time_ns()).provide
     if anchor:
-        held = tuple(token for token in held if token.key == anchor)
-        if not held:
+        anchors = tuple(token for token in anchors if token.key == anchor)
+        if not anchors:
             refusal = not_found("provide anchor", anchor)
             refusal.reasons = (Reason("not_found", refusal.detail, "Anchor"),)
             raise refusal
-        audience = audience or held[0].audience
-    issued = found.delegate(
+        audience = audience or anchors[0].audience
+    issued = issuer_context.delegate(
         key,
         subject=subject,
         capabilities=capabilities,
@@ -50,8 +50,8 @@ def delegate_received(
         topics=topics,
         depth=depth,
         self_sign=self_sign,
-        anchors=held,
+        anchors=anchors,
     )
     for token in issued:
-        services.token_keep(token, name_of(context))
+        services.store_issued_token(token, resolve_context_name(context))
     return issued

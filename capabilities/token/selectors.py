@@ -11,23 +11,23 @@ from django.db.models import Q, QuerySet
 
 from capabilities import selectors
 from capabilities.models import Token
-from capabilities.rules.times import moment_of
+from capabilities.rules.times import ns_to_datetime
 from capabilities.token import services as grants
 from capabilities.token.rules.tokens import Token as Signed
-from capabilities.token.rules.tokens import withdrawn
+from capabilities.token.rules.tokens import describe_withdrawal
 
 # The pages show at most so many tokens below the first ones, and say so. REST and the command line list all.
 BRANCHES_MAX = 500
 
 
 @dataclass(slots=True)
-class Branch:
+class TokenTreeNode:
     """A token in a tree. `state` is in force, ends soon, expired, revoked or void; `why` says why it is void."""
 
     row: Token
     state: str
     why: str = ""
-    children: list[Branch] = field(default_factory=list)
+    children: list[TokenTreeNode] = field(default_factory=list)
 
     @property
     def counts(self) -> bool:
@@ -35,69 +35,75 @@ class Branch:
         return self.state in ("in force", "ends soon")
 
 
-def tops(visible: QuerySet[Token], now: datetime, *, words: str = "", past: bool = False) -> QuerySet[Token]:
+def list_top_level_tokens(
+    visible: QuerySet[Token], now: datetime, *, search: str = "", past: bool = False
+) -> QuerySet[Token]:
     """Return the first tokens of the trees, newest first: those that rest on no `visible` token.
 
-    With `past`, include expired and revoked ones. `words` filters by the holder's name or DID, or by a path.
+    With `past`, include expired and revoked ones. `search` filters by the holder's name or DID, or by a path.
     """
     rows = visible.filter(Q(parent=None) | ~Q(parent__in=visible.values("pk")))
     if not past:
         rows = rows.filter(revoked_at=None, expires_at__gt=now)
-    if words:
+    if search:
         rows = rows.filter(
-            Q(owner__name__icontains=words) | Q(subject__icontains=words) | Q(capabilities__icontains=words)
+            Q(owner__name__icontains=search)
+            | Q(subject__icontains=search)
+            | Q(capabilities__icontains=search)
         )
     return rows.order_by("-pk")
 
 
-def grow(
+def build_token_trees(
     roots: Sequence[Token], visible: QuerySet[Token], now: datetime, *, past: bool = False
-) -> list[Branch]:
+) -> list[TokenTreeNode]:
     """Return a tree for each of `roots`, with the tokens that rest on it at any depth."""
     by_parent: dict[int, list[Token]] = defaultdict(list)
-    found, level = 0, [row.pk for row in roots]
-    while level and found < BRANCHES_MAX:
+    count, level = 0, [row.pk for row in roots]
+    while level and count < BRANCHES_MAX:
         rows = visible.filter(parent__in=level).order_by("pk")
         if not past:
             rows = rows.filter(revoked_at=None, expires_at__gt=now)
-        below = list(rows[: BRANCHES_MAX - found])
-        for row in below:
+        children = list(rows[: BRANCHES_MAX - count])
+        for row in children:
             by_parent[row.parent_id or 0].append(row)
-        found, level = found + len(below), [row.pk for row in below]
-    soon = {row.pk for row in grants.ending(now)}
-    revoked = selectors.site_context().anchors.revoked
-    return [_branch(row, by_parent, now, soon, revoked) for row in roots]
+        count, level = count + len(children), [row.pk for row in children]
+    soon = {row.pk for row in grants.list_expiring_grants(now)}
+    revoked = selectors.get_site_context().anchors.revoked
+    return [_build_tree_node(row, by_parent, now, soon, revoked) for row in roots]
 
 
-def state_of(row: Token, now: datetime, soon: Container[int], revoked: Container[str]) -> tuple[str, str]:
+def compute_token_state(
+    row: Token, now: datetime, soon: Container[int], revoked: Container[str]
+) -> tuple[str, str]:
     """Return the state of a token, and the reason if another token causes it."""
     if row.revoked_at is not None:
         return "revoked", ""
     if row.expires_at <= now:
         return "expired", ""
-    for link in list(Signed.parse(row.document).links())[1:]:
-        if how := withdrawn(link, revoked):
+    for link in list(Signed.parse(row.document).iter_chain())[1:]:
+        if how := describe_withdrawal(link, revoked):
             return "void", f"a token on which it rests is {how}"
-        if moment_of(link.expires_ns) <= now:
+        if ns_to_datetime(link.expires_ns) <= now:
             return "void", "a token on which it rests has expired"
     return ("ends soon", "") if row.pk in soon else ("in force", "")
 
 
-def dids(branches: Iterable[Branch]) -> set[str]:
+def collect_tree_dids(branches: Iterable[TokenTreeNode]) -> set[str]:
     """Return the DIDs of all issuers and subjects in the trees."""
-    found: set[str] = set()
+    collected: set[str] = set()
     for branch in branches:
-        found |= {branch.row.issuer, branch.row.subject} | dids(branch.children)
-    return found
+        collected |= {branch.row.issuer, branch.row.subject} | collect_tree_dids(branch.children)
+    return collected
 
 
-def _branch(
+def _build_tree_node(
     row: Token,
     by_parent: dict[int, list[Token]],
     now: datetime,
     soon: Container[int],
     revoked: Container[str],
-) -> Branch:
-    state, why = state_of(row, now, soon, revoked)
-    children = [_branch(child, by_parent, now, soon, revoked) for child in by_parent[row.pk]]
-    return Branch(row, state, why, children)
+) -> TokenTreeNode:
+    state, reason = compute_token_state(row, now, soon, revoked)
+    children = [_build_tree_node(child, by_parent, now, soon, revoked) for child in by_parent[row.pk]]
+    return TokenTreeNode(row, state, reason, children)

@@ -11,34 +11,34 @@ from django.db.models import Exists, OuterRef
 from django.utils import timezone
 
 from capabilities import services
-from capabilities.anchor.contexts import anchors_add, context_get, key_at_hand
+from capabilities.anchor.contexts import add_anchors, load_context, require_unattended_signer
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import Signer
 from capabilities.models import Anchor, Identity, Token
 from capabilities.people.models import RoleHolding
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import site_identity
+from capabilities.selectors import get_site_identity
 from capabilities.token.rules.tokens import Token as Signed
-from capabilities.token.rules.tokens import allow_delegation
+from capabilities.token.rules.tokens import allows_delegation
 
 WARN_BEFORE: Final = timedelta(days=14)
 WARN_DIVISOR: Final = 4  # of a short grant, only the last quarter
 
 
-def ends_soon(created_at: datetime, expires_at: datetime, now: datetime) -> bool:
+def is_expiring_soon(created_at: datetime, expires_at: datetime, now: datetime) -> bool:
     """Say whether a valid grant ends within 14 days, and is in the last quarter of its lifetime."""
     return now < expires_at <= now + min(WARN_BEFORE, (expires_at - created_at) / WARN_DIVISOR)
 
 
-def reissue(row: Token, key: Signer) -> Signed:
+def reissue_token(row: Token, key: Signer) -> Signed:
     """Return a new token like `row` with the same lifetime, signed by the `key` of its context.
 
     A delegation rests on the provide anchor that lasts longest. Raises Refusal if none outlasts `row`.
     """
-    context, old = context_get(row.context), Signed.parse(row.document)
+    context, old = load_context(row.context), Signed.parse(row.document)
     expires_ns = time.time_ns() + int((row.expires_at - row.created_at).total_seconds() * 1e9)
-    asked: dict[str, Any] = {
+    claims: dict[str, Any] = {
         "subject": old.subject,
         "capabilities": old.capabilities,
         "audience": old.audience,
@@ -46,11 +46,13 @@ def reissue(row: Token, key: Signer) -> Signed:
         "depth": old.depth,
     }
     if old.chain is None:
-        return context.grant(key, expires_ns=expires_ns, **asked)
-    ends = {parent.key: min(link.expires_ns for link in parent.links()) for parent in context.anchors.provide}
+        return context.grant(key, expires_ns=expires_ns, **claims)
+    ends = {
+        parent.key: min(link.expires_ns for link in parent.iter_chain()) for parent in context.anchors.provide
+    }
     for parent in sorted(context.anchors.provide, key=lambda parent: -ends[parent.key]):
         until_ns = min(expires_ns, ends[parent.key])
-        if until_ns > old.expires_ns and allow_delegation(
+        if until_ns > old.expires_ns and allows_delegation(
             parent,
             issuer=context.did,
             audience=old.audience,
@@ -58,8 +60,8 @@ def reissue(row: Token, key: Signer) -> Signed:
             expires_ns=until_ns,
             capabilities=old.capabilities,
         ):
-            alone = CapabilityContext(context.did, provide=(parent,))
-            return alone.delegate(key, expires_ns=until_ns, **asked)[0]
+            parent_context = CapabilityContext(context.did, provide=(parent,))
+            return parent_context.delegate(key, expires_ns=until_ns, **claims)[0]
     raise Refusal(
         "not_renewable",
         f"the token {row.pk} rests on tokens that were given to {row.context}, and none of these lasts longer",
@@ -69,7 +71,7 @@ def reissue(row: Token, key: Signer) -> Signed:
     )
 
 
-def ending(now: datetime) -> list[Token]:
+def list_expiring_grants(now: datetime) -> list[Token]:
     """Return the grants that end soon and that no later grant replaces.
 
     Tokens of roles are left out, because the site renews them itself. So are invoke tokens: the site issues them for a
@@ -94,10 +96,10 @@ def ending(now: datetime) -> list[Token]:
         expires_at__lte=now + WARN_BEFORE,
     )
     rows = rows.exclude(Exists(held)).exclude(Exists(later)).select_related("owner").order_by("expires_at")
-    return [row for row in rows if ends_soon(row.created_at, row.expires_at, now)]
+    return [row for row in rows if is_expiring_soon(row.created_at, row.expires_at, now)]
 
 
-def renew(row: Token, by: Identity | None = None, key: Signer | None = None) -> Signed:
+def renew_grant(row: Token, by: Identity | None = None, key: Signer | None = None) -> Signed:
     """Issue a new token like `row` with the same lifetime. The earlier one stays valid until it expires.
 
     If `row` is an anchor (such as the membership of another site), anchor the new token too, so that tokens that rest
@@ -130,33 +132,37 @@ def renew(row: Token, by: Identity | None = None, key: Signer | None = None) -> 
         )
     lifetime = row.expires_at - row.created_at
     signed = Signed.parse(row.document)
-    again = {"topics": row.topics, "depth": signed.depth}
-    node = site_identity()
+    options = {"topics": row.topics, "depth": signed.depth}
+    node = get_site_identity()
     # Sign outside the transaction: a hardware wallet waits until somebody confirms.
     if row.context:
-        fresh = reissue(row, key or key_at_hand(row.context, f"{DMS} cap renew {row.pk}"))
+        renewed = reissue_token(
+            row, key or require_unattended_signer(row.context, f"{DMS} cap renew {row.pk}")
+        )
     with transaction.atomic():
         if row.context:
-            services.token_keep(fresh, row.context)
+            services.store_issued_token(renewed, row.context)
         elif row.issuer == node.did:
-            fresh = services.grant(node, row.subject, row.capabilities, lifetime, **again)
+            renewed = services.grant_capabilities(node, row.subject, row.capabilities, lifetime, **options)
         else:
             issuer = by or Identity.objects.get(did=row.issuer)
-            fresh = services.delegate(issuer, row.subject, row.capabilities, lifetime, **again)
+            renewed = services.delegate_capabilities(
+                issuer, row.subject, row.capabilities, lifetime, **options
+            )
         anchored = Anchor.objects.filter(kind__in=(Anchor.Kind.REQUIRE, Anchor.Kind.PROVIDE), key=signed.key)
         for anchor in list(anchored.select_related("given_by")):
             if anchor.kind == Anchor.Kind.REQUIRE:
-                anchors_add(anchor.context, require=(fresh,), by=anchor.given_by)
+                add_anchors(anchor.context, require=(renewed,), by=anchor.given_by)
             else:
-                anchors_add(anchor.context, provide=(fresh,))
-    return fresh
+                add_anchors(anchor.context, provide=(renewed,))
+    return renewed
 
 
-def warn(now: datetime | None = None) -> list[Token]:
+def claim_expiry_warnings(now: datetime | None = None) -> list[Token]:
     """Return the grants that end soon and for which nobody was warned yet. Each is returned only once."""
-    found = []
-    for row in ending(now or timezone.now()):
+    claimed = []
+    for row in list_expiring_grants(now or timezone.now()):
         # A conditional UPDATE, so that only one of two simultaneous sweeps warns.
         if Token.objects.filter(pk=row.pk, warned_at=None).update(warned_at=timezone.now()):
-            found.append(row)
-    return found
+            claimed.append(row)
+    return claimed

@@ -11,38 +11,38 @@ from collections.abc import Iterable
 from django.utils import timezone
 
 from capabilities import selectors
-from capabilities.anchor.contexts import anchors_add
+from capabilities.anchor.contexts import add_anchors
 from capabilities.key.rules.keys import Signer
 from capabilities.models import Identity, Token
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import not_found
-from capabilities.services import is_root, key_of_identity
+from capabilities.services import is_root, load_identity_signer
 from capabilities.token.rules import tokens
 
 
-def waive(listed: Iterable[tokens.Token], key: Signer) -> tuple[tokens.Token, ...]:
+def waive_tokens(held_tokens: Iterable[tokens.Token], key: Signer) -> tuple[tokens.Token, ...]:
     """Give up tokens whose subject has `key`, all of them or none; return the waivers. This cannot be undone."""
-    waivers = tuple(tokens.waive(key, token) for token in listed)
-    anchors_add(selectors.CONTEXT, revoke=waivers)
+    waivers = tuple(tokens.issue_waiver(key, token) for token in held_tokens)
+    add_anchors(selectors.CONTEXT, revoke=waivers)
     return waivers
 
 
-def waive_own(identity: Identity, number: int, key: str) -> tuple[tokens.Token, ...]:
+def waive_own_token(identity: Identity, number: int, key: str) -> tuple[tokens.Token, ...]:
     """Give up the token with this number or key that `identity` holds here. A root may also name one of the node's.
 
     With the token of a role, its former tokens that are still valid go, too.
     """
-    rows = selectors.rows_of(key) if key else Token.objects.filter(pk=number)
+    rows = selectors.select_token_by_key(key) if key else Token.objects.filter(pk=number)
     row = rows.filter(subject=identity.did, revoked_at=None).first()
     if row is not None:
         former = Token.objects.filter(former_of__token=row, revoked_at=None, expires_at__gt=timezone.now())
-        signed = [tokens.Token.parse(one.document) for one in (row, *former)]
-        return waive(signed, key_of_identity(identity))
-    node = selectors.site_identity()
-    received = selectors.site_context().anchors.provide if is_root(identity) else ()
-    found = [token for token in received if token.key == key and token.subject == node.did]
-    if not found:
+        signed = [tokens.Token.parse(token_row.document) for token_row in (row, *former)]
+        return waive_tokens(signed, load_identity_signer(identity))
+    node = selectors.get_site_identity()
+    received = selectors.get_site_context().anchors.provide if is_root(identity) else ()
+    matches = [token for token in received if token.key == key and token.subject == node.did]
+    if not matches:
         refusal = not_found("token", key or str(number))
         refusal.hint = f"`{DMS} cap list` shows the tokens; only the holder can give one up"
         raise refusal
-    return waive(found, key_of_identity(node))
+    return waive_tokens(matches, load_identity_signer(node))

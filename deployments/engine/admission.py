@@ -12,8 +12,8 @@ from datetime import datetime, timedelta
 
 from django.db.models import QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.services.cover import demand_cover
 from deployments.engine import instances

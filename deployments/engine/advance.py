@@ -15,8 +15,8 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.paging import under
-from capabilities.rules.snapshot import snapshot
+from capabilities.paging import prefix_related_fields
+from capabilities.rules.snapshot import cache_reads
 from deployments.access.subnet.orchestrator import Followed
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
@@ -85,7 +85,7 @@ def _locked(deployment_ids: Collection[str], *, to_place: bool = False) -> Query
     if not to_place:
         return rows.defer("demand", "metadata")
     joined = rows.select_related("owner", "orchestrator__identity")
-    return joined.defer("metadata", *under("orchestrator", NODE_DOCUMENTS))
+    return joined.defer("metadata", *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
 
 
 def advance_without_bids(deployment: Deployment) -> None:
@@ -163,7 +163,7 @@ def _steps(runs: Sequence[Run]) -> Sequence[Run]:
     if shared or any(run.may_commit_late and not run.at_rest for run in runs):
         lock_for_commits([run.deployment for run in runs])
     # With the ledgers in its hand, a batch may rely on what it has read.
-    with snapshot() if shared else nullcontext():
+    with cache_reads() if shared else nullcontext():
         while going := [run for run in going if not run.at_rest]:
             with lines_together():
                 _take([run for run in going if not run.plan.placing], now)

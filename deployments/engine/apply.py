@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from itertools import zip_longest
 from typing import TypeGuard
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.publishing import publications_pass_on
 from deployments.billing.cost.services.mirror import suspend_spans
 from deployments.engine import instances

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 
 from django.db.models import Case, Exists, F, OuterRef, Q, QuerySet, When
 
-from capabilities.rules.numbers import NUMBERS
-from capabilities.selectors import site_context
+from capabilities.config.numbers import NUMBERS
+from capabilities.selectors import get_site_context
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.rules.leases import SILENT
 from deployments.remote.rules.offline import find_pause_reason
@@ -63,7 +63,7 @@ def jobs_left_alone(now: datetime) -> list[str]:
     rows = Job.objects.filter(deployment__status__in=states.UNFINISHED, deployment__desired=Desired.RUN)
     annotated = rows.annotate(leased=Exists(leased_in(OuterRef("pk"))), commit_over=expired)
     jobs = list(annotated.only("site", "confirmed_at", "lease_s", "offline_limit_s", "budget_s"))
-    ended = site_context().ended if jobs else ()
+    ended = get_site_context().ended if jobs else ()
     due = []
     for job in jobs:
         silent_s = (now - job.confirmed_at).total_seconds()

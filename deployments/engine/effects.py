@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine import plan
 from deployments.engine.facts import Facts, Unplaced, Waiting
 from deployments.engine.subjects import Instance, Move, Part, Update

@@ -14,9 +14,9 @@ from uuid import UUID
 from django.db.models import Exists, Min, OuterRef, Q
 from django.db.models.functions import Coalesce
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from deployments import models
 from deployments.engine.facts import Bidding, Facts, Open, Trouble
 from deployments.engine.rules import recovering
@@ -309,7 +309,7 @@ def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
 def _abandoned(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
     if part.problem.get("parted"):
         return str(part.problem["parted"])
-    if part.site in site_context().ended:
+    if part.site in get_site_context().ended:
         return f"this site has ended its agreement with {name}"
     if restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now).exists():
         return f"{name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
@@ -318,7 +318,7 @@ def _abandoned(deployment: Deployment, part: models.Part, name: str, now: dateti
 
 def _job(deployment: Deployment, now: datetime) -> Job:
     row = models.Job.objects.get(pk=deployment.pk)
-    parted = row.site in site_context().ended
+    parted = row.site in get_site_context().ended
     overdue = find_pause_reason((now - row.confirmed_at).total_seconds(), row.offline_limit_s, row.budget_s)
     return Job(
         whole=row.whole,

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.bidding import Bidder, machine_of, won_by
 from deployments.engine.facts import Facts, Unplaced, Won
 from deployments.engine.forecast import forecast, waits_for

@@ -9,8 +9,8 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from node.pages.rules.formats import span
 from node.pages.rules.local_time import format_local_time
 

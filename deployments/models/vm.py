@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.people.naming import full_name
+from capabilities.people.naming import format_qualified_name
 
 
 class VmImage(Recorded):
@@ -61,4 +61,4 @@ class VmImage(Recorded):
     @property
     def full_name(self) -> str:
         """The name that means this image for everybody."""
-        return full_name(self.owner, self.name)
+        return format_qualified_name(self.owner, self.name)

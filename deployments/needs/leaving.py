@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.db import transaction
 
-from capabilities.selectors import site_identity
+from capabilities.selectors import get_site_identity
 from deployments.needs.commands import MACHINE
 from deployments.needs.data import find_container_needs
 from deployments.needs.watching import begin_watch, describe_work
@@ -14,7 +14,7 @@ from node.models import Node, Onboarding
 
 def preview_leaving(node: Node) -> list[str]:
     """Return what work would lose if a machine left the site."""
-    if (recheck := begin_watch(MACHINE, site_identity())) is None:
+    if (recheck := begin_watch(MACHINE, get_site_identity())) is None:
         return []
     with transaction.atomic():
         Onboarding.objects.filter(node=node).delete()

@@ -10,7 +10,7 @@ from typing import Final
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.snapshot import snapshot
+from capabilities.rules.snapshot import cache_reads
 from deployments.models import Array, Deployment, Schedule
 from deployments.secret_users import kind_of, seen_by
 from deployments.waiting import Planned, list_pending_work
@@ -52,7 +52,7 @@ def for_pending_work(list_checks: Callable[[Planned], Iterable[Check]]) -> Finde
 
 def begin_watch(finders: Sequence[Finder], caller: Identity) -> Recheck | None:
     """Note the needs that are met now, and return the function that reports those which no longer are."""
-    with snapshot():
+    with cache_reads():
         met = [need for find_needs in finders for need in find_needs() if not need.find_problem()]
     if not met:
         return None
@@ -63,7 +63,7 @@ def begin_watch(finders: Sequence[Finder], caller: Identity) -> Recheck | None:
 
 def _report_losses(needs: Sequence[Need], visible: Set[Work]) -> list[str]:
     problems = defaultdict[Work, list[str]](list)
-    with snapshot():
+    with cache_reads():
         for need in needs:
             if (problem := need.find_problem()) and problem not in problems[need.work]:
                 problems[need.work].append(problem)

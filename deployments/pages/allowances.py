@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from django.contrib import messages
 from django.http import HttpRequest
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.pages.editor import translated
@@ -40,7 +40,7 @@ class Lacking:
 
 def lacking_in(request: HttpRequest, ensemble: Ensemble, owner: Identity) -> list[Lacking]:
     """Return what the owner lacks on each node of the site; nothing if the person cannot give it."""
-    if owner.kind != Identity.Kind.USER or not invocation.may(identity_of(request), GIVE):
+    if owner.kind != Identity.Kind.USER or not invocation.may(get_caller_identity(request), GIVE):
         return []
     document = ensemble_document(ensemble)
     return [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble import parse

@@ -12,7 +12,7 @@ from django.db.models import Count, F, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.access.open.rules import SLEEPING
 from deployments.access.open.selectors import Publication, publications
 from deployments.lifecycle.array.selectors import arrays_visible_to
@@ -148,7 +148,7 @@ class Listing:
 
 def origins(identity: Identity) -> Mapping[str, str]:
     """Return the choices of the filter by site. Only people who see all deployments see jobs of other sites."""
-    return ORIGINS if sees_all(identity) else {}
+    return ORIGINS if can_see_all_deployments(identity) else {}
 
 
 def deployment_rows(deployments: list[Deployment]) -> list[Row]:

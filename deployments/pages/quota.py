@@ -10,7 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from deployments.placement.price.services import limit_of
 from deployments.placement.price.views import LIMIT
@@ -79,7 +79,7 @@ def running_time(identity: Identity) -> str:
 @require_http_methods(["GET", "POST"])
 def quota_page(request: HttpRequest) -> HttpResponse:
     """Show the person's own quota, and to administrators all quotas. A POST changes the limits."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     if request.method == "POST":
         asked = {
             member: text for field, member in MEMBERS.items() if (text := request.POST.get(field, "").strip())

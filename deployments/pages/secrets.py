@@ -11,7 +11,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods, require_POST
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.teams import own_teams
 from deployments.secret_users import kind_of, seen_by, users_of
@@ -38,7 +38,7 @@ def secret_list(request: HttpRequest) -> HttpResponse:
 
 def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     listing = stored_page(
         secrets_visible_to(identity),
         request.GET.dict(),
@@ -100,9 +100,9 @@ def _set(request: HttpRequest) -> HttpResponse:
 @require_POST
 def secret_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a secret."""
-    row = get_object_or_404(secrets_visible_to(identity_of(request)), pk=pk)
+    row = get_object_or_404(secrets_visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
-        demand_own_secret(identity_of(request), row)
+        demand_own_secret(get_caller_identity(request), row)
         force = bool(request.POST.get("force"))
         invoke(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
         messages.info(request, f"{row.full_name} is deleted.")

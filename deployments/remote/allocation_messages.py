@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from pydantic import Field, field_validator
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.exec.messages import ExecOptions
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import PREVIOUS, LogQuery

@@ -9,7 +9,7 @@ from django.db.models import QuerySet
 from drf_spectacular.utils import extend_schema_serializer
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import ProblemDocument
 from deployments.models import Allocation, Job, Part
 from deployments.remote.selectors import nodes_of
@@ -83,7 +83,7 @@ class PartViewSet(viewsets.ReadOnlyModelViewSet[Part]):
 
     def get_queryset(self) -> QuerySet[Part]:
         """Return the parts that the caller may see."""
-        return Part.objects.filter(deployment__in=visible_to(identity_of(self.request)).values("pk"))
+        return Part.objects.filter(deployment__in=visible_to(get_caller_identity(self.request)).values("pk"))
 
 
 class JobViewSet(viewsets.ReadOnlyModelViewSet[Job]):
@@ -99,4 +99,4 @@ class JobViewSet(viewsets.ReadOnlyModelViewSet[Job]):
 
     def get_queryset(self) -> QuerySet[Job]:
         """Return the jobs that the caller may see."""
-        return Job.objects.filter(deployment__in=visible_to(identity_of(self.request)).values("pk"))
+        return Job.objects.filter(deployment__in=visible_to(get_caller_identity(self.request)).values("pk"))

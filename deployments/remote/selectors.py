@@ -8,12 +8,12 @@ from datetime import datetime
 
 from django.db.models import Q, QuerySet
 
-from capabilities.audit.selectors import names_of
+from capabilities.audit.selectors import load_names_by_did
 from capabilities.models import Identity
-from capabilities.rules.times import moment_of
-from capabilities.selectors import rows_of
-from capabilities.services import end_of, is_root
-from capabilities.token.rules.access_check import Answer
+from capabilities.rules.times import ns_to_datetime
+from capabilities.selectors import select_token_by_key
+from capabilities.services import get_did_suffix, is_root
+from capabilities.token.rules.access_check import AccessCheckResult
 from deployments.models import Allocation, Part
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
@@ -77,7 +77,7 @@ def _rights(listed: Iterable[Job]) -> None:
         job.allowed, job.by, job.until = known[owner.pk, foreign]
 
 
-def right_to_room(site: str) -> Answer:
+def right_to_room(site: str) -> AccessCheckResult:
     """Say whether another site may have work committed here, with the messages of this release or an earlier one."""
     sent = door.sent_by(site)
     answer = door.decided(site, PART, sent)
@@ -90,11 +90,15 @@ def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | Non
     answer = right_to_room(owner.did) if foreign else door.decided(owner.did, NEW, door.sent_by(owner.did))
     if not answer.allowed:
         return False, "no valid token", None
-    if row := rows_of(answer.chain[0].key).first():
+    if row := select_token_by_key(answer.chain[0].key).first():
         return True, f"token {row.pk}", row.expires_at
     root = answer.chain[-1].issuer
-    name = names_of([root]).get(root, end_of(root))
-    return True, f"a token from {name}, which came with the request", moment_of(answer.chain[0].expires_ns)
+    name = load_names_by_did([root]).get(root, get_did_suffix(root))
+    return (
+        True,
+        f"a token from {name}, which came with the request",
+        ns_to_datetime(answer.chain[0].expires_ns),
+    )
 
 
 def sites_with_lost_parts() -> QuerySet[Part, str]:

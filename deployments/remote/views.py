@@ -10,10 +10,10 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.placement.bids.selectors import received
 from deployments.remote.selectors import jobs
 from deployments.remote.services.received_requests import RECEIVED
@@ -32,7 +32,7 @@ REQUESTS = "/dms/node/bids/requests"
 def job_list(request: HttpRequest) -> HttpResponse:
     """Show what runs on this site's nodes, for whom, since when and under which token."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     context = {
         "jobs": jobs(identity),
         "node": site_node(),
@@ -43,14 +43,14 @@ def job_list(request: HttpRequest) -> HttpResponse:
 
 
 def _sees_requests(identity: Identity) -> bool:
-    return invocation.may(identity, REQUESTS) and sees_all(identity)
+    return invocation.may(identity, REQUESTS) and can_see_all_deployments(identity)
 
 
 @require_safe
 @login_required
 def request_list(request: HttpRequest) -> HttpResponse:
     """Show the bid requests of other sites, with the answers of this site's nodes."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     if not _sees_requests(identity):
         raise PermissionDenied
     rows, page = received(identity, request.GET.get("page", "1"), timezone.now())
@@ -68,7 +68,7 @@ def request_list(request: HttpRequest) -> HttpResponse:
 @require_POST
 def job_stop(request: HttpRequest, pk: str) -> HttpResponse:
     """Shut down the deployment of a job."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         invoke(request, SHUTDOWN, {"ID": deployment.pk})
         messages.info(request, f"{deployment.name} is being shut down.")

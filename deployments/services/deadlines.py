@@ -10,7 +10,7 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.rules import states
 from node.machine.services.hardware import WORKER_STARTED

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from devtools.references.variables import GROUPS, Variable
 
 INTRODUCTION = """\
@@ -12,7 +12,7 @@ These are the settings that an operator may want to change. A site reads them wh
 says where to write them. `python manage.py manual` generates this page.
 
 A name that ends in `_S` takes seconds, and one that ends in `_BYTES` takes bytes. `DATABASE_URL_FILE`, `REDIS_URL_FILE`
-and `DMS_SECRET_KEY_FILE` name a file that contains the value. Every further number of `capabilities/rules/numbers.py`
+and `DMS_SECRET_KEY_FILE` name a file that contains the value. Every further number of `capabilities/config/numbers.py`
 works in the same way, as `DMS_` and its name in capitals; the pages of the topics name some of them."""
 UNITS = {
     "_S": ((86_400, "day"), (3_600, "hour"), (60, "minute")),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from deployments.spec.ensemble import limits
 from deployments.spec.template.services import FILES_MAX
 from devtools.references.tables import amount, declared, page, table, variable

@@ -11,7 +11,14 @@ from importlib.util import find_spec
 
 from django.apps import apps
 
-from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
+from capabilities.retention import (
+    CascadeRule,
+    CustomSweepRule,
+    KeepForeverRule,
+    MaxAgeRule,
+    MaxCountRule,
+    RetentionRule,
+)
 from devtools.references.tables import amount, page, table, variable
 
 INTRODUCTION = """\
@@ -32,10 +39,12 @@ def retention_page() -> str:
     expiring = [
         (f"`{rule.model}`", rule.why, _kept(rule, source))
         for rule, source in found
-        if not isinstance(rule, Follows | Stays)
+        if not isinstance(rule, CascadeRule | KeepForeverRule)
     ]
-    following = [(f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in found if isinstance(rule, Follows)]
-    staying = [(f"`{rule.model}`", rule.why) for rule, _ in found if isinstance(rule, Stays)]
+    following = [
+        (f"`{rule.model}`", f"`{rule.parent}`") for rule, _ in found if isinstance(rule, CascadeRule)
+    ]
+    staying = [(f"`{rule.model}`", rule.why) for rule, _ in found if isinstance(rule, KeepForeverRule)]
     return page(
         INTRODUCTION.format(deployment=amount("deployment_kept_s")),
         "## Rows that expire",
@@ -47,7 +56,7 @@ def retention_page() -> str:
     )
 
 
-def _rules() -> Iterator[tuple[Rule, str]]:
+def _rules() -> Iterator[tuple[RetentionRule, str]]:
     """Yield each rule with the source that declares it. Only that has the names of its settings."""
     for config in apps.get_app_configs():
         if find_spec(name := f"{config.name}.retention"):
@@ -65,12 +74,12 @@ def _is_rule(node: ast.AST) -> bool:
     return isinstance(node, ast.Call) and any(one.arg == "why" for one in node.keywords)
 
 
-def _beginning(rule: Rule) -> str:
+def _beginning(rule: RetentionRule) -> str:
     return f"{type(rule).__name__}(model={rule.model!r}"
 
 
-def _kept(rule: Rule, source: str) -> str:
-    names = NUMBER.findall(inspect.getsource(rule.by) if isinstance(rule, Swept) else source)
-    if not names and isinstance(rule, Aged | Newest):
-        return f"{rule.most:,}" if isinstance(rule, Newest) else ""
+def _kept(rule: RetentionRule, source: str) -> str:
+    names = NUMBER.findall(inspect.getsource(rule.by) if isinstance(rule, CustomSweepRule) else source)
+    if not names and isinstance(rule, MaxAgeRule | MaxCountRule):
+        return f"{rule.most:,}" if isinstance(rule, MaxCountRule) else ""
     return "; ".join(f"{amount(name)} ({variable(name)})" for name in dict.fromkeys(names))

@@ -6,7 +6,7 @@ import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 
 UNITS = {
     "s": ((86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second")),

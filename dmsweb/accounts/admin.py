@@ -23,7 +23,7 @@ from capabilities.people.models import (
     Team,
     TeamMembership,
 )
-from capabilities.people.rules import description_of
+from capabilities.people.rules import describe_role
 from dmsweb.accounts.models import ApiToken, DeviceLogin, LoginLink, PersonInvitation, User
 from node.admin import invoke_told
 
@@ -174,7 +174,7 @@ class RoleAdmin(ReadOnlyAdmin):
     @admin.display
     def description(self, role: Role) -> str:
         """Return the sentence that the page People shows about the role."""
-        return description_of(role.name, role.title)
+        return describe_role(role.name, role.title)
 
     @admin.display(description="capabilities")
     def paths(self, role: Role) -> str:

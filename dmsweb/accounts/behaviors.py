@@ -5,9 +5,9 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.models import Identity, Organisation, Role
-from capabilities.people import joining
+from capabilities.people import join_requests
 from capabilities.people import services as teams
-from capabilities.people.joining import OpenOrganisation
+from capabilities.people.join_requests import OpenOrganisation
 from capabilities.people.services import OrganisationEntry
 from dmsweb.accounts import messages, roles, services
 from dmsweb.accounts.live import identity_changed
@@ -201,7 +201,7 @@ def _person(call: Call, organisation: Organisation, name: str) -> Identity:
     own = call.invoker.user
     if own is not None and name == own.get_username():
         return call.invoker
-    teams.require_level(call.invoker, organisation)
+    teams.require_membership_level(call.invoker, organisation)
     return user_get(name).identity
 
 
@@ -209,7 +209,8 @@ def _person(call: Call, organisation: Organisation, name: str) -> Identity:
 def team_list(call: Call, request: Empty) -> TeamListResponse:
     """List the organisations of the caller, with their members and teams."""
     return TeamListResponse(
-        organisations=teams.organisations_visible_to(call.invoker), open=joining.open_to(call.invoker)
+        organisations=teams.list_visible_organisations(call.invoker),
+        open=join_requests.list_joinable_organisations(call.invoker),
     )
 
 
@@ -222,7 +223,7 @@ def team_list(call: Call, request: Empty) -> TeamListResponse:
 )
 def organisation_new(call: Call, request: OrganisationRequest) -> Empty:
     """Create an organisation. The caller becomes its owner."""
-    teams.organisation_new(call.invoker, request.name)
+    teams.create_organisation(call.invoker, request.name)
     return Empty()
 
 
@@ -235,7 +236,7 @@ def organisation_new(call: Call, request: OrganisationRequest) -> Empty:
 )
 def organisation_remove(call: Call, request: OrganisationRequest) -> Empty:
     """Remove an organisation and its teams; deployments stay with their owners."""
-    teams.organisation_remove(call.invoker, request.name)
+    teams.remove_organisation(call.invoker, request.name)
     return Empty()
 
 
@@ -256,8 +257,8 @@ def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty
 
     This also answers the person's request to join: with a level it is accepted, without one declined.
     """
-    who = _person(call, teams.organisation_get(call.invoker, request.organisation), request.user)
-    teams.organisation_member(call.invoker, request.organisation, who, request.level)
+    who = _person(call, teams.get_visible_organisation(call.invoker, request.organisation), request.user)
+    teams.set_organisation_member(call.invoker, request.organisation, who, request.level)
     identity_changed(who)
     return Empty()
 
@@ -271,7 +272,7 @@ def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty
 )
 def organisation_open(call: Call, request: OrganisationOpenRequest) -> Empty:
     """Let everybody on this site ask to join an organisation, or only its owners and admins add people."""
-    joining.organisation_open(call.invoker, request.name, opens=request.open)
+    join_requests.set_organisation_open(call.invoker, request.name, opens=request.open)
     return Empty()
 
 
@@ -284,7 +285,7 @@ def organisation_open(call: Call, request: OrganisationOpenRequest) -> Empty:
 )
 def organisation_join(call: Call, request: OrganisationJoinRequest) -> Empty:
     """Ask the owners of an open organisation to let the caller join."""
-    joining.join_ask(call.invoker, request.name, withdraw=request.withdraw)
+    join_requests.request_to_join(call.invoker, request.name, withdraw=request.withdraw)
     return Empty()
 
 
@@ -293,7 +294,7 @@ def organisation_join(call: Call, request: OrganisationJoinRequest) -> Empty:
 )
 def team_new(call: Call, request: TeamRequest) -> Empty:
     """Create a team in an organisation."""
-    teams.team_new(call.invoker, request.name)
+    teams.create_team(call.invoker, request.name)
     return Empty()
 
 
@@ -302,7 +303,7 @@ def team_new(call: Call, request: TeamRequest) -> Empty:
 )
 def team_remove(call: Call, request: TeamRequest) -> Empty:
     """Remove a team. Its deployments then belong to their owners only."""
-    teams.team_remove(call.invoker, request.name)
+    teams.remove_team(call.invoker, request.name)
     return Empty()
 
 
@@ -320,7 +321,7 @@ def team_remove(call: Call, request: TeamRequest) -> Empty:
 )
 def team_member(call: Call, request: TeamMemberRequest) -> Empty:
     """Add a member of the organisation to a team with a role, change that role, or remove them from the team."""
-    who = _person(call, teams.team_get(call.invoker, request.team).organisation, request.user)
-    teams.team_member(call.invoker, request.team, who, role_get(request.role) if request.role else None)
+    who = _person(call, teams.get_visible_team(call.invoker, request.team).organisation, request.user)
+    teams.set_team_member(call.invoker, request.team, who, role_get(request.role) if request.role else None)
     identity_changed(who)
     return Empty()

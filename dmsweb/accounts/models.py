@@ -9,11 +9,11 @@ from django.contrib.auth.models import AbstractUser
 from django.db import models
 from knox.models import AbstractAuthToken, AuthTokenManager
 
-from capabilities.audit.recorder import Recorded, RecordedRows, recorded
-from capabilities.token.rules.api_scope import Scope
+from capabilities.audit.recorder import Recorded, RecordedRows, register_recorded_model
+from capabilities.token.rules.api_scope import ApiTokenScope
 
 
-@recorded
+@register_recorded_model
 class User(AbstractUser):  # type: ignore[django-manager-missing]
     """A person who can log in; the row `identity` has their DID and its key."""
 
@@ -82,7 +82,7 @@ class PersonInvitation(Recorded):
         )
 
 
-@recorded
+@register_recorded_model
 class ApiToken(AbstractAuthToken):  # type: ignore[misc]
     """A revocable API token, stored as a hash, with the name that its owner gave it."""
 
@@ -112,6 +112,6 @@ class ApiToken(AbstractAuthToken):  # type: ignore[misc]
         return f"{self.name or 'token'} of {self.user}"
 
     @property
-    def scope(self) -> Scope:
+    def scope(self) -> ApiTokenScope:
         """The part of its owner's rights that the token allows."""
-        return Scope(tuple(self.capabilities), self.deployment, self.expiry, self.token_key)
+        return ApiTokenScope(tuple(self.capabilities), self.deployment, self.expiry, self.token_key)

@@ -2,73 +2,79 @@
 
 from __future__ import annotations
 
-from capabilities.retention import Aged, Follows, Rule, Stays
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import CascadeRule, KeepForeverRule, MaxAgeRule, RetentionRule
 from capabilities.rules.times import DAY_S
 
 BY_THE_CODE = "migrations create them from the code"
-RULES: list[Rule] = [
-    Stays(model="accounts.User", why="one for each person"),
-    Aged(
+RULES: list[RetentionRule] = [
+    KeepForeverRule(model="accounts.User", why="one for each person"),
+    MaxAgeRule(
         model="accounts.LoginLink",
         why="deleted a day after it has expired",
         moment="expires_at",
         kept_s=DAY_S,
     ),
-    Aged(model="accounts.DeviceLogin", why="deleted when it has expired", moment="expires_at", kept_s=0.0),
-    Aged(
+    MaxAgeRule(
+        model="accounts.DeviceLogin", why="deleted when it has expired", moment="expires_at", kept_s=0.0
+    ),
+    MaxAgeRule(
         model="accounts.PersonInvitation",
         why="deleted some time after it has expired",
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Follows(model="account.EmailAddress", why="one or two for each person", parent="accounts.User"),
-    Follows(model="account.EmailConfirmation", why="deleted with its address", parent="account.EmailAddress"),
-    Follows(model="mfa.Authenticator", why="second factors of a person", parent="accounts.User"),
-    Follows(
+    CascadeRule(model="account.EmailAddress", why="one or two for each person", parent="accounts.User"),
+    CascadeRule(
+        model="account.EmailConfirmation", why="deleted with its address", parent="account.EmailAddress"
+    ),
+    CascadeRule(model="mfa.Authenticator", why="second factors of a person", parent="accounts.User"),
+    CascadeRule(
         model="socialaccount.SocialAccount", why="one for each identity provider", parent="accounts.User"
     ),
-    Follows(model="socialaccount.SocialToken", why="none are stored", parent="socialaccount.SocialAccount"),
-    Stays(model="socialaccount.SocialApp", why="identity providers come from the settings"),
-    Aged(
+    CascadeRule(
+        model="socialaccount.SocialToken", why="none are stored", parent="socialaccount.SocialAccount"
+    ),
+    KeepForeverRule(model="socialaccount.SocialApp", why="identity providers come from the settings"),
+    MaxAgeRule(
         model="usersessions.UserSession",
         why="as long as a login may last",
         moment="created_at",
         kept_s=NUMBERS.login_kept_s,
     ),
-    Aged(
+    MaxAgeRule(
         model="accounts.ApiToken",
         why="deleted some time after it has expired",
         moment="expiry",
         kept_s=NUMBERS.expired_kept_s,
     ),
-    Aged(model="sessions.Session", why="deleted when it has expired", moment="expire_date", kept_s=0.0),
-    Aged(
+    MaxAgeRule(model="sessions.Session", why="deleted when it has expired", moment="expire_date", kept_s=0.0),
+    MaxAgeRule(
         model="admin.LogEntry",
         why="what people changed in the admin",
         moment="action_time",
         kept_s=NUMBERS.audit_kept_s,
     ),
-    Stays(model="capabilities.Role", why="people create them; the code creates the built-in ones"),
-    Follows(model="capabilities.RoleHolding", why="one for each person", parent="capabilities.Identity"),
-    Stays(model="capabilities.Organisation", why="people create and remove them"),
-    Follows(
+    KeepForeverRule(model="capabilities.Role", why="people create them; the code creates the built-in ones"),
+    CascadeRule(model="capabilities.RoleHolding", why="one for each person", parent="capabilities.Identity"),
+    KeepForeverRule(model="capabilities.Organisation", why="people create and remove them"),
+    CascadeRule(
         model="capabilities.JoinRequest",
         why="at most one for each person and organisation, until somebody answers it",
         parent="capabilities.Organisation",
     ),
-    Follows(
+    CascadeRule(
         model="capabilities.Membership",
         why="people create and remove them",
         parent="capabilities.Organisation",
     ),
-    Follows(
+    CascadeRule(
         model="capabilities.Team", why="people create and remove them", parent="capabilities.Organisation"
     ),
-    Follows(
+    CascadeRule(
         model="capabilities.TeamMembership", why="people create and remove them", parent="capabilities.Team"
     ),
-    Stays(model="auth.Permission", why=BY_THE_CODE),
-    Stays(model="auth.Group", why="people may create them; this site creates none"),
-    Stays(model="contenttypes.ContentType", why=BY_THE_CODE),
+    KeepForeverRule(model="auth.Permission", why=BY_THE_CODE),
+    KeepForeverRule(model="auth.Group", why="people may create them; this site creates none"),
+    KeepForeverRule(model="contenttypes.ContentType", why=BY_THE_CODE),
 ]

@@ -16,24 +16,31 @@ from django.db import transaction
 from django.db.models import Q
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor, Identity, Token
 from capabilities.people.models import Role, RoleHolding
 from capabilities.people.rules import (
     ADMIN,
-    BUILT_IN,
+    BUILT_IN_ROLES,
     DEPLOYER,
-    OWN,
-    missing,
-    name_faults,
-    normal,
-    path_faults,
-    same,
+    PERSONAL_CAPABILITIES,
+    check_capability_paths,
+    check_role_name,
+    has_same_capabilities,
+    list_missing_capabilities,
+    normalize_capabilities,
 )
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
-from capabilities.selectors import rows_of, site_identity
-from capabilities.services import authorize, grant, identity_for_user, revoke_all, root_add, root_remove
+from capabilities.selectors import get_site_identity, select_token_by_key
+from capabilities.services import (
+    add_root_anchor,
+    authorize,
+    ensure_user_identity,
+    grant_capabilities,
+    remove_root_anchor,
+    revoke_issued_tokens,
+)
 from dmsweb.accounts.live import identity_changed
 from dmsweb.accounts.models import User
 
@@ -42,7 +49,7 @@ LIFETIME = timedelta(seconds=NUMBERS.role_grant_lifetime_s)
 
 def paths_of(role: Role) -> tuple[str, ...]:
     """Return the paths that a holder of the role may call: those of the role and those that every account needs."""
-    return normal((*OWN, *role.capabilities))
+    return normalize_capabilities((*PERSONAL_CAPABILITIES, *role.capabilities))
 
 
 def role_activate(holding: RoleHolding) -> None:
@@ -50,24 +57,28 @@ def role_activate(holding: RoleHolding) -> None:
     identity, paths = holding.identity, paths_of(holding.role)
     with transaction.atomic():
         if holding.role.name == ADMIN:
-            root_add(identity.did)
+            add_root_anchor(identity.did)
             token = None
         else:
-            token = rows_of(grant(site_identity(), identity.did, paths, LIFETIME).key).get()
+            token = select_token_by_key(
+                grant_capabilities(get_site_identity(), identity.did, paths, LIFETIME).key
+            ).get()
         _replace(holding, token)
-        revoke_all(row for row in _live(former_of=holding) if missing(paths, row.capabilities))
+        revoke_issued_tokens(
+            row for row in _live(former_of=holding) if list_missing_capabilities(paths, row.capabilities)
+        )
 
 
 def role_suspend(identity: Identity) -> None:
     """End at once the rights of a person's role, and everything that they have delegated."""
     holding = RoleHolding.objects.select_related("token").filter(identity=identity).first()
     with transaction.atomic():
-        root_remove(identity.did)
+        remove_root_anchor(identity.did)
         # A token that somebody revoked by hand stays with the holding, so that `role_restore` does not replace it.
         if holding is not None and holding.token is not None and holding.token.revoked_at is None:
             _replace(holding, None)
         Anchor.objects.filter(given_by=identity).delete()
-        revoke_all(_live(Q(issuer=identity.did) | Q(former_of__identity=identity)))
+        revoke_issued_tokens(_live(Q(issuer=identity.did) | Q(former_of__identity=identity)))
 
 
 def role_restore(identity: Identity) -> None:
@@ -89,7 +100,7 @@ def _live(*which: Q, **more: object) -> list[Token]:
 
 def role_get(name: str) -> Role:
     """Return the role; if there is none, raise Refusal with the existing names."""
-    built = BUILT_IN.get(name)
+    built = BUILT_IN_ROLES.get(name)
     if built is not None:
         values = {"title": built.title, "capabilities": list(built.capabilities), "built_in": True}
         role, made = Role.objects.get_or_create(name=name, defaults=values)
@@ -100,7 +111,7 @@ def role_get(name: str) -> Role:
     found = Role.objects.filter(name=name).first()
     if found is None:
         refusal = not_found("role", name[:80])
-        names = {*BUILT_IN, *Role.objects.values_list("name", flat=True)}
+        names = {*BUILT_IN_ROLES, *Role.objects.values_list("name", flat=True)}
         refusal.hint = f"one of {', '.join(sorted(names))}; `{DMS} role add NAME PATH...` creates another"
         raise refusal
     return found
@@ -114,11 +125,11 @@ def role_of(identity: Identity) -> str:
 def may_give(giver: Identity | None, paths: Iterable[str], what: str) -> None:
     """Raise Refusal if `giver` gives or takes rights that they do not have; None is the site itself.
 
-    The paths that every account needs (`OWN`) are not checked.
+    The paths that every account needs (`PERSONAL_CAPABILITIES`) are not checked.
     """
     if giver is None:
         return
-    asked = {path: authorize(giver, path) for path in paths if path not in OWN}
+    asked = {path: authorize(giver, path) for path in paths if path not in PERSONAL_CAPABILITIES}
     lacking = [path for path, decision in asked.items() if not decision.allowed]
     if lacking:
         raise Refusal(
@@ -134,7 +145,7 @@ def may_give(giver: Identity | None, paths: Iterable[str], what: str) -> None:
 def role_assign(user: User, name: str, *, by: Identity | None = None) -> RoleHolding:
     """Give the account this role in place of its present one. A disabled account gets the rights once it is enabled."""
     role = role_get(name)
-    identity = identity_for_user(user)
+    identity = ensure_user_identity(user)
     with transaction.atomic():
         present = RoleHolding.objects.select_related("role", "token").filter(identity=identity).first()
         may_give(by, role.capabilities, f"the role {role}")
@@ -172,7 +183,7 @@ def keep_one_administrator(user: User) -> None:
 
 def _administer(user: User, identity: Identity, admin: bool) -> None:
     if user.is_superuser and not admin:
-        root_remove(identity.did)
+        remove_root_anchor(identity.did)
     if (user.is_superuser, user.is_staff) != (admin, admin):
         user.is_superuser = user.is_staff = admin
         user.save(update_fields=["is_superuser", "is_staff"])
@@ -180,8 +191,8 @@ def _administer(user: User, identity: Identity, admin: bool) -> None:
 
 def roles() -> list[Role]:
     """Return all roles, the built-in ones first, from the fewest rights to the most."""
-    built = [role_get(name) for name in BUILT_IN]
-    return built + list(Role.objects.exclude(name__in=BUILT_IN).order_by("name"))
+    built = [role_get(name) for name in BUILT_IN_ROLES]
+    return built + list(Role.objects.exclude(name__in=BUILT_IN_ROLES).order_by("name"))
 
 
 def role_set(
@@ -192,18 +203,18 @@ def role_set(
     Without `title`, the role keeps the one that it has.
     """
     given = list(capabilities)
-    reasons = (*name_faults(name), *path_faults(given))
+    reasons = (*check_role_name(name), *check_capability_paths(given))
     if reasons:
         detail = "; ".join(reason.message for reason in reasons)
         raise Refusal("invalid_role", detail, status=422, hint=reasons[0].hint, reasons=reasons)
-    if name in BUILT_IN:
+    if name in BUILT_IN_ROLES:
         raise Refusal(
             "built_in_role",
             f"the role {name} is built in: each release sets its capabilities",
             status=409,
             hint="create your own role under another name",
         )
-    paths = list(normal(given))
+    paths = list(normalize_capabilities(given))
     may_give(by, paths, f"the role {name}")
     with transaction.atomic():
         present = Role.objects.select_for_update().filter(name=name).first()
@@ -248,7 +259,10 @@ def _renew(role: Role) -> int:
         token = holding.token
         if role.name == ADMIN or token is None or token.revoked_at is not None:
             continue
-        if same(token.capabilities, paths_of(role)) and token.expires_at - now > LIFETIME / 2:
+        if (
+            has_same_capabilities(token.capabilities, paths_of(role))
+            and token.expires_at - now > LIFETIME / 2
+        ):
             continue
         with transaction.atomic():
             role_activate(holding)

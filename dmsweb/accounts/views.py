@@ -10,9 +10,9 @@ from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Membership
-from capabilities.people.rules import description_of
+from capabilities.people.rules import describe_role
 from capabilities.people.services import MANAGERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
@@ -66,7 +66,7 @@ ACTIONS: dict[str, Callable[[QueryDict], dict[str, Any]]] = {
 def teams(request: HttpRequest) -> HttpResponse:
     """Show the organisations of the person, with their members and teams."""
     demand(request, TEAMS)
-    root = is_root(identity_of(request))
+    root = is_root(get_caller_identity(request))
     answer = invoke(request, TEAMS, {})
     organisations = answer["Organisations"]
     role_names = [role.name for role in roles()]
@@ -107,7 +107,7 @@ def _people(request: HttpRequest, invited: str = "") -> HttpResponse:
         "invitations": _listed(request, INVITATIONS, "Invitations"),
         "users": _listed(request, LIST, "Users"),
         "roles": [
-            role | {"Title": description_of(role["Name"], role["Title"])}
+            role | {"Title": describe_role(role["Name"], role["Title"])}
             for role in _listed(request, ROLES, "Roles")
         ],
         "role_names": [role.name for role in roles()],
@@ -120,7 +120,7 @@ def _listed(request: HttpRequest, path: str, member: str) -> list[Any]:
 
     A refused list must not hide an invitation link, which is shown only once.
     """
-    return invoke(request, path, {})[member] if invocation.may(identity_of(request), path) else []
+    return invoke(request, path, {})[member] if invocation.may(get_caller_identity(request), path) else []
 
 
 @require_POST

@@ -15,8 +15,8 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 from rest_framework.views import APIView
 
-from capabilities.caller import address_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.caller import get_caller_address
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.actor import local_actor
 from node.actors.invocation import receive
@@ -124,7 +124,7 @@ class BroadcastView(ActorView):
 
 def taken(request: Request, verb: str) -> HttpResponse:
     """Answer with the raw bytes of the envelope: parsing and writing them again could break its signature."""
-    status, body = take(verb, request.body, address_of(request))
+    status, body = take(verb, request.body, get_caller_address(request))
     return HttpResponse(body, status=status, content_type="application/json")
 
 

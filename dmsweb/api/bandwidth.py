@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.api.limits import Application, Receive, Scope, Send, in_time
 from node.actors.rules.limits import address_key
@@ -28,10 +28,10 @@ class Widths:
             await self._application(scope, receive, send)
             return
         try:
-            with await MEASUREMENTS.aheld((address_key((scope.get("client") or ("",))[0]),)):
+            with await MEASUREMENTS.ahold_slot((address_key((scope.get("client") or ("",))[0]),)):
                 count = await in_time(_count(receive), self._within_s)
         except Refusal as refusal:
-            await _said(send, refusal.status, refusal.problem(), b"application/problem+json")
+            await _said(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
         if count is not None:
             await _said(send, 200, {"bytes": count}, b"application/json")

@@ -15,7 +15,7 @@ from rest_framework.response import Response
 from rest_framework.routers import APIRootView
 from rest_framework.views import APIView
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from dmsweb.api.parsing import BoundedJSON, FileParts
 from dmsweb.api.problems import nothing_at
 from node.actors.dispatch import find
@@ -63,7 +63,7 @@ class BehaviorView(APIView):
     def offers(self, request: Request) -> Iterator[Offer]:
         """Yield the behavior, if the caller holds its capability."""
         entry = REGISTRY.get(self.path)
-        if entry is not None and may(identity_of(request), entry.path):
+        if entry is not None and may(get_caller_identity(request), entry.path):
             yield Offer("Invoke", "POST", entry.doc, entry.request)
 
     def post(self, request: Request, path: str) -> Response:
@@ -105,7 +105,7 @@ class CatalogueView(APIView):
     @extend_schema(operation_id="behaviors_list", responses={200: shapes.schema_of(Catalogue)})
     def get(self, request: Request) -> Response:
         """List every behavior; `allowed` says whether the caller holds its capability."""
-        identity = identity_of(request)
+        identity = get_caller_identity(request)
         return Response(
             {"behaviors": [entry_of(entry) | {"allowed": may(identity, entry.path)} for entry in REGISTRY]}
         )

@@ -7,7 +7,7 @@ import json
 from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, TypeVar
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 
 Scope = MutableMapping[str, Any]
@@ -131,4 +131,4 @@ async def refuse(send: Send, refusal: Refusal) -> None:
     """Answer with a problem document, and close the connection: the body may still be on its way."""
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]
     await send({"type": "http.response.start", "status": refusal.status, "headers": headers})
-    await send({"type": "http.response.body", "body": json.dumps(refusal.problem()).encode()})
+    await send({"type": "http.response.body", "body": json.dumps(refusal.to_problem()).encode()})

@@ -19,9 +19,9 @@ from rest_framework.pagination import LimitOffsetPagination
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.paging import rows_of
+from capabilities.paging import load_page_rows
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments.models import Allocation
 from deployments.selectors import instances_of
 from node.actors.rules.parsing import INTEGER_MAX
@@ -44,7 +44,7 @@ class TimeField(forms.DateTimeField):
         if not value:
             return None
         try:
-            return point("time", str(value), timezone.now())
+            return parse_time_or_span("time", str(value), timezone.now())
         except Refusal as refusal:
             raise forms.ValidationError(f"not a time: write {refusal.hint}") from None
 
@@ -174,7 +174,7 @@ class Page(LimitOffsetPagination):
         self.count, self.offset = self.get_count(queryset), self.get_offset(request)
         if self.offset >= self.count:
             return []
-        return rows_of(queryset, self.offset, self.offset + limit)
+        return load_page_rows(queryset, self.offset, self.offset + limit)
 
     def get_paginated_response(self, data: Any) -> Response:
         """Return one page as `items`, `total` and `next`."""

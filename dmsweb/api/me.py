@@ -13,10 +13,10 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 
 from capabilities.audit.recorder import ChangedRow
-from capabilities.audit.selectors import COLUMNS, below, names_of, touching
-from capabilities.caller import identity_of
+from capabilities.audit.selectors import COLUMNS, build_mention_filter, build_path_filter, load_names_by_did
+from capabilities.caller import get_caller_identity
 from capabilities.models import AuditEntry, Token
-from capabilities.selectors import audit_visible_to, tokens_of, tokens_visible_to
+from capabilities.selectors import list_held_tokens, list_visible_audit_entries, list_visible_tokens
 from capabilities.services import is_root
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_of
@@ -47,9 +47,9 @@ class MeView(APIView):
     @extend_schema(operation_id="me", responses={200: schema_of(Caller)})
     def get(self, request: Request) -> Response:
         """Return the caller's name, DID, role and capabilities."""
-        identity = identity_of(request)
+        identity = get_caller_identity(request)
         root = is_root(identity)
-        held = {path for token in tokens_of(identity.did) for path in token.capabilities}
+        held = {path for token in list_held_tokens(identity.did) for path in token.capabilities}
         caller: Caller = {
             "name": request.user.get_username(),
             "did": identity.did,
@@ -145,8 +145,8 @@ class GrantViewSet(viewsets.ReadOnlyModelViewSet[Token]):
 
     def get_queryset(self) -> QuerySet[Token]:
         """Return the rows that the caller may see."""
-        identity = identity_of(self.request)
-        return tokens_visible_to(identity, is_root(identity))
+        identity = get_caller_identity(self.request)
+        return list_visible_tokens(identity, is_root(identity))
 
 
 class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
@@ -165,7 +165,7 @@ class AuditSerializer(serializers.ModelSerializer[AuditEntry]):
         """Return the invoker's name. One query gets the names of a whole page."""
         if self._names is None:
             whole = self.parent.instance if isinstance(self.parent, serializers.ListSerializer) else None
-            self._names = names_of(one.actor for one in whole or [row])
+            self._names = load_names_by_did(one.actor for one in whole or [row])
         return self._names.get(row.actor, "")
 
 
@@ -188,11 +188,11 @@ class AuditFilter(FilterSet):  # type: ignore[misc]
 
     def of_path(self, rows: QuerySet[AuditEntry], name: str, value: str) -> QuerySet[AuditEntry]:
         """Keep the entries of a path and of all paths below it."""
-        return rows.filter(below(value))
+        return rows.filter(build_path_filter(value))
 
     def of_thing(self, rows: QuerySet[AuditEntry], name: str, value: str) -> QuerySet[AuditEntry]:
         """Keep the entries about an object."""
-        return rows.filter(touching(value))
+        return rows.filter(build_mention_filter(value))
 
 
 class AuditViewSet(viewsets.ReadOnlyModelViewSet[AuditEntry]):
@@ -207,5 +207,5 @@ class AuditViewSet(viewsets.ReadOnlyModelViewSet[AuditEntry]):
 
     def get_queryset(self) -> QuerySet[AuditEntry]:
         """Return the rows that the caller may see."""
-        identity = identity_of(self.request)
-        return audit_visible_to(identity, is_root(identity))
+        identity = get_caller_identity(self.request)
+        return list_visible_audit_entries(identity, is_root(identity))

@@ -10,9 +10,9 @@ from typing import Any
 from rest_framework.permissions import BasePermission
 from rest_framework.request import Request
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, scope_of
+from capabilities.services import authorize, get_api_scope
 from node.actors.dispatch import not_authorized
 from node.actors.rules.parsing import unstorable
 
@@ -27,9 +27,9 @@ class Holds(BasePermission):
         if fault := unstorable({"address": request.path, **dict(request.query_params.lists())}):
             raise Refusal("invalid_request", f"{fault.path}: {fault.message}", reasons=(fault,))
         path = capability_of(view, request.method or "")
-        identity = identity_of(request)
+        identity = get_caller_identity(request)
         if path is None:
-            scope = scope_of(identity)
+            scope = get_api_scope(identity)
             if scope is not None and not scope.whole:
                 raise Refusal(
                     "not_authorized",

@@ -14,7 +14,7 @@ from rest_framework import exceptions
 from rest_framework.response import Response
 from rest_framework.views import set_rollback
 
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Reason, Refusal
 from node.logger.rules.context import request_id as current_request
 
@@ -38,7 +38,7 @@ def handle(error: Exception, context: dict[str, object]) -> Response:
     if header := getattr(error, "auth_header", None):
         headers["WWW-Authenticate"] = header
     set_rollback()
-    return Response(refusal.problem(), status=refusal.status, headers=headers, content_type=CONTENT_TYPE)
+    return Response(refusal.to_problem(), status=refusal.status, headers=headers, content_type=CONTENT_TYPE)
 
 
 def of(error: Exception) -> Refusal:
@@ -55,7 +55,7 @@ def of(error: Exception) -> Refusal:
         return Refusal("invalid_request", str(error))
     if isinstance(error, exceptions.APIException):
         return _of_framework(error)
-    if full := disk_full(error):
+    if full := find_disk_full_refusal(error):
         logger.warning("%s: %s", full.detail, full.hint)
         return full
     request_id = current_request() or uuid.uuid4().hex
@@ -71,7 +71,7 @@ def of(error: Exception) -> Refusal:
 
 def answer(refusal: Refusal) -> JsonResponse:
     """Return a refusal as a response, for use outside of REST views."""
-    return JsonResponse(refusal.problem(), status=refusal.status, content_type=CONTENT_TYPE)
+    return JsonResponse(refusal.to_problem(), status=refusal.status, content_type=CONTENT_TYPE)
 
 
 def nothing_at(path: str) -> Refusal:

@@ -12,7 +12,7 @@ from typing import Any
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase
 
-from capabilities.connections import disconnect
+from capabilities.connections import close_database_connection
 from deployments.access.sharing.checks import Check, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.sockets.access import Entrance, entrance_of
@@ -42,7 +42,7 @@ class StreamRightMiddleware:
         response = self.get_response(request)
         if isinstance(response, CheckedStream) and isinstance(request, ASGIRequest):
             request.scope[RIGHT] = Right(entrance_of(request), response.check)  # type: ignore[index]
-            disconnect()
+            close_database_connection()
         return response
 
 

@@ -24,10 +24,10 @@ from rest_framework.authentication import SessionAuthentication
 from rest_framework.exceptions import NotAuthenticated
 from rest_framework.request import Request
 
-from capabilities.caller import address_of, identity_of, source_of
-from capabilities.connections import disconnect
+from capabilities.caller import detect_request_source, get_caller_address, get_caller_identity
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.limits.supplies import SharedSupply
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.checks import capability_refused
 from deployments.outside import FileStore
@@ -79,7 +79,7 @@ class Uploads:
         try:
             who, store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
-            with await UPLOADS.aheld((who.identity.pk,)):
+            with await UPLOADS.ahold_slot((who.identity.pk,)):
                 async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
                     async for batch in _batches(chunks(heard)):
                         names += await loop.run_in_executor(self._threads, _added, store, batch)
@@ -89,7 +89,7 @@ class Uploads:
                 # A caller that still sends would not read the answer.
                 while not ended and not isinstance(error, Lapsed) and size <= NUMBERS.files_request_max_bytes:
                     await in_time(heard(), NUMBERS.request_body_timeout_s)
-            await _answer(send, refusal.status, refusal.problem(), b"application/problem+json")
+            await _answer(send, refusal.status, refusal.to_problem(), b"application/problem+json")
             return
         await _answer(send, 200, {"Parts": names}, b"application/json")
 
@@ -161,17 +161,17 @@ def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
         )
         if not request.user.is_authenticated:
             raise NotAuthenticated
-        identity = identity_of(request)
+        identity = get_caller_identity(request)
         invoke(
             identity=identity,
             path=ADD,
             payload={"Parts": []},
-            source=source_of(request),
-            remote_addr=address_of(request),
+            source=detect_request_source(request),
+            remote_addr=get_caller_address(request),
         )
         return entrance_of(request), store_of(identity)
     finally:
-        disconnect()
+        close_database_connection()
 
 
 def _added(store: FileStore, batch: list[bytes]) -> list[str]:
@@ -179,7 +179,7 @@ def _added(store: FileStore, batch: list[bytes]) -> list[str]:
     try:
         return store.add_all(batch)
     finally:
-        disconnect()
+        close_database_connection()
 
 
 async def _answer(send: Send, status: int, document: object, kind: bytes) -> None:

@@ -14,7 +14,7 @@ from django.conf import settings
 from django.db import connections
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.backup.archive import Manifest
 from dmsweb.database.schema import unknown
 
@@ -80,7 +80,7 @@ def check_known(manifest: Manifest) -> None:
         other = manifest.get("version") or "unknown"
         raise Refusal(
             "backup_newer",
-            f"the backup is from the later release {other}: release {version()} does not know its migration "
+            f"the backup is from the later release {other}: release {get_release_version()} does not know its migration "
             f"{newer[0]}",
             hint=f"restore it with release {other} or later",
         )

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from django.db.models import F, Max
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import archive
@@ -51,7 +51,7 @@ def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
             _restore(restic, snapshot)
             proved += 1
         except Refusal as refusal:
-            faults.append(f"{snapshot.name} of {snapshot.owner}: {refusal.told}")
+            faults.append(f"{snapshot.name} of {snapshot.owner}: {refusal.detail_with_hint}")
     some = (
         count(proved, "volume") if proved == len(volumes) else f"{proved} of {count(len(volumes), 'volume')}"
     )

@@ -11,7 +11,7 @@ from pathlib import Path
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
 from deployments.storage.backup.services import report_unsavable_volumes
@@ -81,7 +81,7 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
             restic.forget(dropped)
             restic.prune()
         except Refusal as refusal:
-            faults.append(f"old backups were not deleted: {refusal.told}")
+            faults.append(f"old backups were not deleted: {refusal.detail_with_hint}")
     if faults and not failed:
         summary.append(f"it had {count(len(faults), 'fault')}")
     return "; ".join(summary + volumes_passed_over()[:5]), faults

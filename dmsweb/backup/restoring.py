@@ -16,8 +16,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import wallet_accounts
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
@@ -28,7 +28,7 @@ from dmsweb.home import Home
 from dmsweb.launch import control
 
 # These belong to the rows of one site, and make way even if the backup has nothing in their place.
-OF_A_SITE = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.FILE)
+OF_A_SITE = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.ALIASES_FILE)
 
 
 def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str], None]) -> dict[str, Any]:

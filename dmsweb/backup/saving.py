@@ -15,7 +15,7 @@ from typing import IO
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive, databases
 from dmsweb.backup.archive import Manifest
 from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, UPLOADS, VOLUMES, Contents, Rule, contents_of
@@ -77,7 +77,7 @@ def gathered(
     held = (VOLUMES.what, UPLOADS.what) if for_repository else ()
     manifest: Manifest = {
         "format": archive.FORMAT,
-        "version": version(),
+        "version": get_release_version(),
         "created_at": timezone.now().isoformat(),
         "did": site_did(),
         "database": databases.vendor(),

@@ -8,7 +8,7 @@ from typing import Final
 from celery import shared_task
 from django.utils import timezone
 
-from capabilities.connections import disconnect
+from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.proof import prove
 from dmsweb.backup.repository import back_up
@@ -51,14 +51,14 @@ def work() -> None:
 def _result(run: BackupRun) -> tuple[str, list[str]]:
     def say(step: str) -> None:
         run_say(run, step)
-        disconnect()
+        close_database_connection()
 
     if run.tries > TRIES_MAX:
         return "it was given up", [f"its worker was killed {TRIES_MAX} times: check the machine's memory"]
     try:
         return back_up(run, say) if run.kind == Kind.BACKUP else prove(say)
     except Refusal as refusal:
-        return refusal.detail.partition(" (")[0], [refusal.told]
+        return refusal.detail.partition(" (")[0], [refusal.detail_with_hint]
     except OSError as error:
         return "a file cannot be read or written", [str(error)]
     except Exception:  # a run that stayed open would be tried without end, and nobody would be told

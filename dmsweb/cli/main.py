@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 import click
 
-from capabilities.rules.garbage_collection import ROUNDS
+from capabilities.config.garbage_collection import GC_THRESHOLDS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE
 from dmsweb.cli.common.session import Session, add_output, apply, common_options
@@ -22,9 +22,9 @@ from dmsweb.cli.help.groups import LazyGroup
 
 def _version(ctx: click.Context, option: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from capabilities.rules.version import version
+        from capabilities.rules.version import get_release_version
 
-        click.echo(version())
+        click.echo(get_release_version())
         ctx.exit()
 
 
@@ -77,7 +77,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _refused(session: Session, refusal: Refusal) -> int:
-    document = refusal.problem()
+    document = refusal.to_problem()
     trace = document.pop("trace", "")
     if session.json:
         session.output.json(document)
@@ -125,7 +125,7 @@ def main() -> NoReturn:
         if isinstance(stream, io.TextIOWrapper):
             # A name with a letter that the locale lacks must not end the command: a question mark replaces it.
             stream.reconfigure(errors="replace")
-    gc.set_threshold(*ROUNDS)
+    gc.set_threshold(*GC_THRESHOLDS)
     code = run(sys.argv[1:])
     gc.freeze()  # Python would search all loaded modules for garbage before it ends
     raise SystemExit(code)

@@ -27,7 +27,7 @@ from django.db.utils import Error
 
 from capabilities.rules.product import DMS, MANAGE, ROOT
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.database.router import database_of
 from dmsweb.database.tables import tables_make
 
@@ -61,9 +61,9 @@ def refuse_newer() -> None:
     raise Refusal(
         "database_newer",
         f"the database was migrated by {other or 'a later release'}: "
-        f"release {version()} does not know its migration {newer[0]}",
+        f"release {get_release_version()} does not know its migration {newer[0]}",
         status=503,
-        hint=f"start the site with {other or 'that release'} or a later one; to go back to release {version()}, "
+        hint=f"start the site with {other or 'that release'} or a later one; to go back to release {get_release_version()}, "
         f"restore a backup that this release made: {DMS} restore FILE --force",
     )
 
@@ -78,7 +78,7 @@ def other_release_runs() -> Refusal:
     """Return the refusal to migrate a database whose site runs, and would break with the change."""
     return Refusal(
         "other_release_runs",
-        f"the site runs {_release() or 'an earlier release'}, and this command of release {version()} "
+        f"the site runs {_release() or 'an earlier release'}, and this command of release {get_release_version()} "
         "would migrate its database; nothing was changed",
         status=409,
         hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach or {MANAGE} migrate "
@@ -105,7 +105,7 @@ def _release() -> str:
             told = str(found[0])
             number = told.partition("+")[0]
             # If both releases have the same number, add the hash of their migrations, which differs.
-            return f"release {told if number == version() else number}"
+            return f"release {told if number == get_release_version() else number}"
     return ""
 
 
@@ -211,4 +211,4 @@ def release() -> str:
     """
     marker = ROOT / "build"  # in a checkout, Python's tools may make a folder of this name
     build = f"-{marker.read_text()}" if marker.is_file() else ""
-    return f"{version()}+{fingerprint()[:DIGITS]}{build}"
+    return f"{get_release_version()}+{fingerprint()[:DIGITS]}{build}"

@@ -16,7 +16,7 @@ from typing import Any
 
 from capabilities.rules.product import MANAGE
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch import shared
 from dmsweb.launch.bytecode import bytecode_ensure
@@ -187,7 +187,7 @@ def status(home: Home) -> dict[str, Any]:
         "node": known.get("name"),
         # The version of the running code, which a `git pull` does not change. If the site is down, that of the
         # checkout.
-        "version": site.get("version", "") if running else version(),
+        "version": site.get("version", "") if running else get_release_version(),
         "network": site.get("network", ""),
         # None in a site with one host.
         "leads": site.get("leads"),

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from typing import IO
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.home import Home
 from dmsweb.launch.broker import broker_answers

@@ -110,7 +110,7 @@ def _lacking() -> list[str]:
 
 def _lately(failed: Path) -> bool:
     """Say whether the last attempt was recent. A failure because of the registry or the disk may go away later."""
-    from capabilities.rules.numbers import NUMBERS  # imported here because most commands do not need it
+    from capabilities.config.numbers import NUMBERS  # imported here because most commands do not need it
 
     try:
         return time.time() - failed.stat().st_mtime < NUMBERS.packages_retry_s

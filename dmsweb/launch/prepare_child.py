@@ -73,7 +73,7 @@ def _prepare(progress: Callable[[str], None]) -> Prepared:
     prepared = prepare(progress)
     node = hosts.lead_begin()
     return Prepared(
-        keys=custody.handed_on(),
+        keys=custody.export_keys_for_children(),
         admin_password=prepared.admin_password,
         did=node.identity.did,
         peer_id=node.peer_id,

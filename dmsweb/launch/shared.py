@@ -46,7 +46,9 @@ class Shared:
             "DATABASE_URL": database_hosts(self.database_url),
             "REDIS_URL": [urlsplit(self.redis_url).hostname or ""],
         }
-        return [name for name, listed in named.items() if any(hosts.loopback(host) for host in listed)]
+        return [
+            name for name, listed in named.items() if any(hosts.is_loopback_host(host) for host in listed)
+        ]
 
     def environment(self) -> dict[str, str]:
         """Return the environment variables for the processes of a worker node."""

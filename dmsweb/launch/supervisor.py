@@ -29,9 +29,9 @@ import time
 from dataclasses import dataclass, replace
 from typing import IO, Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.env import tls_self
 from dmsweb.home import Home
 from dmsweb.launch import shared
@@ -423,7 +423,7 @@ class Supervisor:
             "bind": role.bind,
             "pid": os.getpid(),
             "network": role.network_words,
-            "version": version(),
+            "version": get_release_version(),
             "ready": self.ready,
             "leads": None if role.standing is None else self._role is role and role.listens,
         }

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import uvicorn
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.env import tls_self
 from dmsweb.home import Home
 

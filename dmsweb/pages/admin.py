@@ -10,7 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
 from capabilities.admin import TokenAdmin
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Token
 from deployments.pages.listing import deployment_rows, light
 from deployments.rules import states
@@ -30,7 +30,7 @@ SHOWN = 10
 
 def overview(request: HttpRequest) -> dict[str, Any]:
     """Return the machines and the unfinished deployments for the first page."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     unfinished = visible_to(identity).filter(status__in=states.UNFINISHED).order_by("-created_at")
     return {
         "nodes": _node_rows(identity),
@@ -46,7 +46,7 @@ class GrantingTokenAdmin(TokenAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may grant capabilities."""
-        return may(identity_of(request), GRANT)
+        return may(get_caller_identity(request), GRANT)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the page of capabilities; its forms grant, check and revoke."""

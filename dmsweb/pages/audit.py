@@ -14,11 +14,11 @@ from django.shortcuts import render
 from django.urls import reverse
 from django.views.decorators.http import require_safe
 
-from capabilities.audit.selectors import names_of, touching
-from capabilities.audit.services import Verdict, verify
-from capabilities.caller import identity_of
+from capabilities.audit.selectors import build_mention_filter, load_names_by_did
+from capabilities.audit.services import AuditVerification, verify_audit_log
+from capabilities.caller import get_caller_identity
 from capabilities.models import AuditEntry, AuditSeal, Identity
-from capabilities.selectors import audit_visible_to
+from capabilities.selectors import list_visible_audit_entries
 from capabilities.services import is_root
 from deployments.access.exec.services import ENDED, EXEC
 from deployments.models import Deployment
@@ -38,14 +38,17 @@ SEALS_VERIFIED = 2_000
 @login_required
 def audit(request: HttpRequest) -> HttpResponse:
     """Show the audit log. Roots see all entries, other people their own."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     root = is_root(identity)
-    rows = audit_visible_to(identity, root).defer("token_chain")
+    rows = list_visible_audit_entries(identity, root).defer("token_chain")
     search, outcome = request.GET.get("q", "").strip()[:SEARCH_MAX], request.GET.get("outcome", "")
     if search:
         known = Identity.objects.filter(name__icontains=search).values_list("did", flat=True)
         rows = rows.filter(
-            Q(path__icontains=search) | Q(actor__icontains=search) | Q(actor__in=known) | touching(search)
+            Q(path__icontains=search)
+            | Q(actor__icontains=search)
+            | Q(actor__in=known)
+            | build_mention_filter(search)
         )
     if outcome in AuditEntry.Outcome.values:
         rows = rows.filter(outcome=outcome)
@@ -57,7 +60,7 @@ def audit(request: HttpRequest) -> HttpResponse:
             (entry, said, [changed(one) for one in entry.changes])
             for entry, said in zip(page.object_list, told(page.object_list), strict=True)
         ],
-        "names": names_of(dids),
+        "names": load_names_by_did(dids),
         "search": search,
         "outcome": outcome,
         "outcomes": AuditEntry.Outcome.values,
@@ -134,7 +137,7 @@ def _pages(wanted: Set[tuple[str, str]], address: Address) -> dict[tuple[str, st
     dids = {value for kind in ("site", "person") for value in of[kind] if value.startswith("did:")}
     if dids:
         peers = dict(Peer.objects.filter(did__in=dids).values_list("did", "pk"))
-        for did, name in ({did: did[-12:] for did in dids} | names_of(dids)).items():
+        for did, name in ({did: did[-12:] for did in dids} | load_names_by_did(dids)).items():
             url = address("peer", args=[peers[did]]) if did in peers else ""
             found |= {(kind, did): Span(name, url) for kind in ("site", "person")}
     return found
@@ -168,5 +171,5 @@ def _in_words(state: dict[str, Any] | None, named: dict[str, str]) -> dict[str, 
     return words
 
 
-def _verified(root: bool, request: HttpRequest) -> Verdict | None:
-    return verify(SEALS_VERIFIED) if root and request.GET.get("verify") else None
+def _verified(root: bool, request: HttpRequest) -> AuditVerification | None:
+    return verify_audit_log(SEALS_VERIFIED) if root and request.GET.get("verify") else None

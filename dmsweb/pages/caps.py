@@ -17,12 +17,12 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.anchor.contexts import context_names
-from capabilities.anchor.selectors import AnchorRow, anchored, delegable_anchor
-from capabilities.caller import identity_of
+from capabilities.anchor.contexts import list_context_names
+from capabilities.anchor.selectors import AnchorRow, find_delegable_anchor, load_anchor_overview
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.selectors import CONTEXT, rows_of, tokens_visible_to
+from capabilities.selectors import CONTEXT, list_visible_tokens, select_token_by_key
 from capabilities.services import is_root
 from capabilities.token import selectors as forest
 from capabilities.token.rules.tokens import TokenList
@@ -70,7 +70,7 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
     except Refusal as refusal:
         if path in (GRANT, DELEGATE, INSPECT):
             return _page(request, refusal=refusal, refused=path, form=form)
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
         return redirect("capabilities")
     if path == INSPECT:
         return _page(request, inspected=answer["Tokens"], form=form)
@@ -83,8 +83,8 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
             made_of=form.get("anchor", ""),
         )
     if path == RENEW:
-        (fresh,) = TokenList.of_document(answer["Token"]).tokens
-        row = rows_of(fresh.key).exclude(context="").select_related("owner").first()
+        (fresh,) = TokenList.from_document(answer["Token"]).tokens
+        row = select_token_by_key(fresh.key).exclude(context="").select_related("owner").first()
         if row is not None:
             made = json.dumps(answer["Token"], separators=(",", ":"))
             return _page(request, made=made, made_for=row.owner.name, for_other_sites=True)
@@ -93,18 +93,18 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
 
 
 def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
-    identity, now = identity_of(request), timezone.now()
+    identity, now = get_caller_identity(request), timezone.now()
     root = is_root(identity)
     form, refusal = shown.get("form", {}), shown.get("refusal")
-    held = delegable_anchor(form.get("anchor") or request.GET.get("hand", ""), now) if root else None
-    visible = tokens_visible_to(identity, root)
+    held = find_delegable_anchor(form.get("anchor") or request.GET.get("hand", ""), now) if root else None
+    visible = list_visible_tokens(identity, root)
     past, words = bool(request.GET.get("past")), request.GET.get("q", "").strip()[:SEARCH_MAX]
-    page = Paginator(forest.tops(visible, now, words=words, past=past), ROWS).get_page(
+    page = Paginator(forest.list_top_level_tokens(visible, now, search=words, past=past), ROWS).get_page(
         request.GET.get("page")
     )
-    trees = forest.grow(list(page.object_list), visible, now, past=past)
+    trees = forest.build_token_trees(list(page.object_list), visible, now, past=past)
     lists = _anchors(request, identity, root, now)
-    dids = forest.dids(trees) | {
+    dids = forest.collect_tree_dids(trees) | {
         did for rows in lists["anchors"].values() for row in rows for did in row.dids
     }
     context = {
@@ -148,10 +148,10 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
 def _anchors(request: HttpRequest, identity: Identity, root: bool, now: datetime) -> dict[str, Any]:
     if not invocation.may(identity, LIST):
         return {"anchors": dict[str, list[AnchorRow]](), "contexts": [], "context_name": ""}
-    names = context_names() if root else [CONTEXT]
+    names = list_context_names() if root else [CONTEXT]
     chosen = request.GET.get("of", CONTEXT)
     chosen = chosen if chosen in names else CONTEXT
-    did, rows, counts = anchored(chosen, now)
+    did, rows, counts = load_anchor_overview(chosen, now)
     return {
         "anchors": rows,
         "anchor_counts": counts,

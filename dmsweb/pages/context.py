@@ -10,8 +10,8 @@ from typing import Any
 from django.http import HttpRequest
 from django.utils.functional import SimpleLazyObject
 
-from capabilities.caller import identity_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.caller import get_caller_identity
+from capabilities.config.numbers import NUMBERS
 from dmsweb.pages.navigation import navigation
 from node.hosts.rules.lease import own_term
 from node.hosts.selectors import leader_node
@@ -49,7 +49,7 @@ def bar(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar, and the number on the bell."""
     machine = machine_of(request)
     state = node_state(machine)
-    unread = unread_of(identity_of(request)).count()
+    unread = unread_of(get_caller_identity(request)).count()
     return {
         "bar_node": host_of(request),
         "bar_machine": machine,
@@ -78,4 +78,4 @@ def _identity(request: HttpRequest) -> Any:
     user = getattr(request, "user", None)
     if user is None or not user.is_authenticated:
         return None
-    return identity_of(request)
+    return get_caller_identity(request)

@@ -14,7 +14,7 @@ from django.urls import reverse
 from django.utils.http import urlencode
 from django.views.decorators.http import require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.lifecycle.schedule.selectors import schedules_listed_for
@@ -65,7 +65,7 @@ class Found:
 @login_required
 def search(request: HttpRequest) -> HttpResponse:
     """Show what has the words of `q` in its name. The field at the top of each page fetches this, too."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     # PostgreSQL refuses a text with a null character.
     words = request.GET.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
     found = []

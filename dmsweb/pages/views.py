@@ -10,8 +10,8 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_safe
 
-from capabilities.caller import identity_of
-from capabilities.people.joining import requests_for
+from capabilities.caller import get_caller_identity
+from capabilities.people.join_requests import list_managed_join_requests
 from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
@@ -37,7 +37,7 @@ ONBOARD = "/dms/node/onboarding/onboard"
 @login_required
 def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: what is free, the person's deployments, the site's machine and the latest events."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     node = machine_of(request)
     may_list = invocation.may(identity, LIST)
     mine = listed_for(identity) if may_list else Deployment.objects.none()
@@ -72,7 +72,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
-        "join_requests": requests_for(identity)[:SHOWN],
+        "join_requests": list_managed_join_requests(identity)[:SHOWN],
         "lending": build_lending_banner(identity, node) if node else None,
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,

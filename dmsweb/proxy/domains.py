@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from django.db import DatabaseError, close_old_connections
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.single_flight import SingleFlight
 from deployments.access.open.publishing import domains
 from dmsweb.request_threads import in_request_thread

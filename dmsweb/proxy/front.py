@@ -17,7 +17,7 @@ from django.conf import settings
 from django.http.request import validate_host
 from django.template.loader import render_to_string
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import SLEEPING, WAKING
@@ -134,7 +134,7 @@ class Request:
                 settings.HTTPS
                 and not self.secure
                 and not at.endswith(f".{LOCAL}")
-                and not loopback(at.strip("[]"))
+                and not is_loopback_host(at.strip("[]"))
             ):
                 await self._redirect(f"https://{self.host}{self._path()}", HTTPStatus.PERMANENT_REDIRECT)
             elif self.scope["path"].startswith(OWN):
@@ -208,7 +208,7 @@ class Request:
                 message["headers"] = at_the_site(message["headers"])
             await metered.send(message)
 
-        with await CONNECTIONS.aheld(target.holder(client[0])), closing(way), metered.counted():
+        with await CONNECTIONS.ahold_slot(target.holder(client[0])), closing(way), metered.counted():
             await work(way, self.scope, headers, metered.receive, send, GATE.watched(key))
 
     async def _from_its_deployment(self) -> bool:

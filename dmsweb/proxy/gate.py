@@ -18,9 +18,9 @@ from channels.layers import get_channel_layer
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.connections import disconnect
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.single_flight import SingleFlight
 from capabilities.rules.supplies import Holder
@@ -221,7 +221,7 @@ def _checked(key: Key) -> Kept:
     except (NotEntered, Refusal) as fault:
         result = fault
     finally:
-        disconnect()
+        close_database_connection()
     return Kept(
         result,
         tuple({one.user_id for one in people if one.user_id}),

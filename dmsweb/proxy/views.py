@@ -13,10 +13,10 @@ from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
-from capabilities.caller import identity_of
-from capabilities.rules.hosts import loopback
+from capabilities.caller import get_caller_identity
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.access.open.routes import allocation_meant, service_of
 from deployments.access.open.rules import PUBLISH, VISITORS_COST
 from deployments.access.open.selectors import access_at
@@ -46,7 +46,7 @@ def open_name(request: HttpRequest, name: str) -> HttpResponse:
     """Let somebody in who came to the address of a service, and lead them back to the path that they wanted."""
     address = get_object_or_404(WebAddress.objects.select_related("owner"), name=name)
     found = allocation_at(address)
-    if found is None or not visible_to(identity_of(request)).filter(pk=found.deployment_id).exists():
+    if found is None or not visible_to(get_caller_identity(request)).filter(pk=found.deployment_id).exists():
         raise Http404("there is no such service, or it belongs to somebody else")
     at = request.GET.get("host", "")
     own = at if address.domain and split(at)[0] == address.domain else ""
@@ -57,7 +57,7 @@ def open_name(request: HttpRequest, name: str) -> HttpResponse:
 @never_cache
 def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> HttpResponse:
     """Show and change who may open a port in a browser."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     found = _allocation(request, pk, allocation)
     deployment = found.deployment
     if not may(identity, PUBLISH) or lacks_on(identity, deployment, PUBLISH):
@@ -89,7 +89,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
         "shown": f"{request.scheme}://{shown}{path}" if shown else "",
         "is_new": path != "/",
         "is_local": bool(host and split(host)[0].endswith(f".{LOCAL}")),
-        "may_name": sees_all(identity),
+        "may_name": can_see_all_deployments(identity),
         "refusal": refused,
     }
     return render(request, "proxy/publish.html", context, status=refused.status if refused else 200)
@@ -99,7 +99,10 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
 def tls_allowed(request: HttpRequest) -> HttpResponse:
     """Tell the proxy on this machine whether a host name is of a service, so that it may get a certificate for it."""
     name = request.GET.get("domain", "")
-    direct = loopback(str(request.META.get("REMOTE_ADDR", ""))) and "HTTP_X_FORWARDED_FOR" not in request.META
+    direct = (
+        is_loopback_host(str(request.META.get("REMOTE_ADDR", "")))
+        and "HTTP_X_FORWARDED_FOR" not in request.META
+    )
     label = service_named(name, apps_domain(), own_hosts())
     known = Q(domain=split(name)[0]) | Q(name=label or "")
     if not direct or not WebAddress.objects.filter(known).exists():
@@ -110,7 +113,7 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
 def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
     """Return an allocation, or a copy of a service, of a deployment that the person may see."""
     try:
-        return allocation_meant(deployment_get(identity_of(request), pk), name)[0]
+        return allocation_meant(deployment_get(get_caller_identity(request), pk), name)[0]
     except Refusal as refusal:
         raise Http404(refusal.detail) from refusal
 
@@ -140,7 +143,7 @@ def _enter(
         return render(request, "proxy/no_address.html", context)
     ticket = visit_ask(
         address=address,
-        identity=identity_of(request),
+        identity=get_caller_identity(request),
         user=int(request.user.pk or 0),
         login=str(request.session.session_key),
         now=timezone.now(),

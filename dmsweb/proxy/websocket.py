@@ -13,7 +13,7 @@ from websockets.frames import CloseCode
 from websockets.typing import Origin, Subprotocol
 from websockets.uri import parse_uri
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.routes import Copy
 from deployments.outside import Unopened
 from dmsweb.proxy.http import Client, Receive, Scope, Send, Watch, target_of

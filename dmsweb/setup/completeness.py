@@ -74,7 +74,7 @@ def refuse_other_home() -> None:
     if host is None:
         return
     name, hostname, peer_id = host
-    path, shared = custody.key_path(), connection.vendor == "postgresql"
+    path, shared = custody.get_keystore_path(), connection.vendor == "postgresql"
     whose = f"the database belongs to the node {name} on {hostname or 'another machine'}"
     if not path.exists():
         lost = "restore the key file and secrets/ from the backup, or start with an empty DMS_HOME"

@@ -51,6 +51,6 @@ def beat_enter() -> None:
         refuse_incomplete()
         site_enter("beat")
     except Refusal as refusal:
-        raise SystemExit(refusal.told) from None
+        raise SystemExit(refusal.detail_with_hint) from None
     finally:
         connections.close_all()

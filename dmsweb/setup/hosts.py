@@ -26,7 +26,7 @@ from node.workers.rules import on_worker_node
 
 def own_node() -> Node:
     """Return the node of this machine."""
-    return Node.objects.select_related("identity").get(peer_id=custody.own_key().public.peer_id())
+    return Node.objects.select_related("identity").get(peer_id=custody.load_own_key().public.peer_id())
 
 
 def begin() -> None:

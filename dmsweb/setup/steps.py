@@ -12,7 +12,7 @@ from django.db import transaction
 
 from capabilities.key import custody
 from capabilities.key.rules import keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.people.rules import ADMIN
@@ -59,27 +59,32 @@ def broker_check(url: str, progress: Callable[[str], None]) -> None:
 
 def key_ensure(progress: Callable[[str], None]) -> tuple[PrivateKey, bool]:
     """Return the node's key and whether this call created it; unlock the keystore at most once."""
-    path = custody.key_path()
+    path = custody.get_keystore_path()
     if path.exists():
         progress("unlocking the keystore")
         return custody.node_key(), False
     progress("creating the node's key")
     key = PrivateKey.generate()
-    keystore.write(path, keystore.seal(custody.KEY_NAME, key, custody.passphrase(), custody.sealing_cost()))
-    custody.keep(key)
+    keystore.write_keystore(
+        path,
+        keystore.seal_key(
+            custody.KEY_NAME, key, custody.read_keystore_passphrase(), custody.choose_scrypt_cost()
+        ),
+    )
+    custody.cache_node_key(key)
     return key, True
 
 
 def node_ensure(key: PrivateKey, hostname: str, name: str = "") -> Node:
     """Return the node of this key, with its identity and rows. `name` is for a new one."""
-    did = did_of(key.public)
+    did = encode_did_key(key.public)
     node = Node.objects.select_related("identity").filter(identity__did=did).first()
     return node or node_row(key, hostname, name)
 
 
 def node_row(key: PrivateKey, hostname: str, name: str = "") -> Node:
     """Create the row of a node, by default named after its machine. A taken name gets a part of the peer id."""
-    did = did_of(key.public)
+    did = encode_did_key(key.public)
     with transaction.atomic():
         name = _free_name(name or hostname, key)
         identity, _ = Identity.objects.get_or_create(

@@ -82,7 +82,9 @@ def _copy(folder: Path, progress: Callable[[str], None]) -> None:
         # Often the server is newer than this machine's pg_dump. Such a site must still be able to upgrade.
         shutil.rmtree(draft, ignore_errors=True)
         older = f"; {folder} still has the copy from before an earlier upgrade" if folder.exists() else ""
-        progress(f"going on without a copy: {fault.told if isinstance(fault, Refusal) else fault}{older}")
+        progress(
+            f"going on without a copy: {fault.detail_with_hint if isinstance(fault, Refusal) else fault}{older}"
+        )
     else:
         shutil.rmtree(folder, ignore_errors=True)
         draft.rename(folder)

@@ -79,7 +79,7 @@ class WebProcess:
         try:
             await asyncio.to_thread(self._start)
         except Refusal as refusal:
-            await send({"type": "lifespan.startup.failed", "message": refusal.told})
+            await send({"type": "lifespan.startup.failed", "message": refusal.detail_with_hint})
             return
         async with self._beside():
             await send({"type": "lifespan.startup.complete"})
@@ -97,7 +97,7 @@ class WebProcess:
             os.environ.setdefault("DMS_PROCESS", "web")
             self._lack, self._unstyled = _site_join(), static_lack()
             if lack := self._lack or self._unstyled:
-                logger.warning("pages answer 503: %s", lack.told)
+                logger.warning("pages answer 503: %s", lack.detail_with_hint)
             self._record = site_enter("web")
         log_settings.start()
 

@@ -11,7 +11,7 @@ from celery.concurrency import get_implementation
 from django.db import Error as DatabaseFault
 from django.db import connections
 
-from capabilities.rules.garbage_collection import settled
+from capabilities.config.garbage_collection import freeze_loaded_objects
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.setup.completeness import refuse_incomplete
@@ -34,7 +34,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         queues.offer(app, node.pk, asked=options.get("queues") or ())
         site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:
-        raise SystemExit(refusal.told) from None
+        raise SystemExit(refusal.detail_with_hint) from None
     except DatabaseFault as fault:
         raise SystemExit(f"the database cannot be used: {' '.join(str(fault).split())}") from None
     finally:
@@ -42,7 +42,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         connections.close_all()
     os.environ["DMS_NODE_ID"] = str(node.pk)
     os.environ[RELEASE_VARIABLE] = schema.release()
-    settled()
+    freeze_loaded_objects()
 
 
 def _pool_check(app: Celery, options: Mapping[str, Any]) -> None:

@@ -16,10 +16,10 @@ from django.db import transaction
 from django.utils import timezone
 
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.version import same
+from capabilities.rules.version import is_same_version
 from dmsweb.database.record import note
 from dmsweb.database.schema import applied, release, unreachable
 from dmsweb.env import env_text
@@ -54,8 +54,8 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
     host = _host()
     _release_check(host)
     key_ensure(progress)
-    key = custody.own_key()
-    did = did_of(key.public)
+    key = custody.load_own_key()
+    did = encode_did_key(key.public)
     if did == host.identity.did and not membership.is_host(settings.DMS_HOME):
         raise Refusal(
             "own_site",
@@ -68,7 +68,7 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
     if hosts.register(node):
         local_token_ensure()
     return Prepared(
-        keys=custody.handed_on(),
+        keys=custody.export_keys_for_children(),
         did=did,
         peer_id=node.peer_id,
         node_id=str(node.pk),
@@ -81,7 +81,9 @@ def join_site(name: str, progress: Callable[[str], None]) -> Prepared:
 def find_own_node() -> Node:
     """Return the node that has the key of this home."""
     try:
-        return Node.objects.select_related("identity").get(identity__did=did_of(custody.own_key().public))
+        return Node.objects.select_related("identity").get(
+            identity__did=encode_did_key(custody.load_own_key().public)
+        )
     except Node.DoesNotExist:
         raise Refusal("not_found", "the site has no node with this machine's key", status=404) from None
 
@@ -140,7 +142,7 @@ def _unreachable(why: str) -> Refusal:
 
 def _release_check(host: Node) -> None:
     own = release()
-    if same(host.release, own):
+    if is_same_version(host.release, own):
         return
     raise Refusal(
         "other_release",

@@ -13,7 +13,7 @@ from typing import Any, cast
 from django.conf import settings
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.proxy.domains import PUBLIC_NAMES
 from dmsweb.proxy.rules.hosts import split
@@ -34,7 +34,9 @@ class StoredAddress:
         """Pass the request on. One for a host that the environment allows never waits for the database."""
         headers = dict(scope.get("headers", ()))
         host = split(headers.get(b"host", b"").decode("latin-1"))[0]
-        known = loopback(host.strip("[]")) or (host in settings.ALLOWED_HOSTS and host not in self._added)
+        known = is_loopback_host(host.strip("[]")) or (
+            host in settings.ALLOWED_HOSTS and host not in self._added
+        )
         proxied = b"x-forwarded-proto" in headers and not settings.DMS_PUBLIC_URL
         if host and (proxied or not known):
             names = await PUBLIC_NAMES.fresh()

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from typing import Final
 from urllib.parse import urlsplit
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import domain_named
 from dmsweb.accounts.openid.rules.groups import group_rules
@@ -82,7 +82,7 @@ def issuer_check(text: str) -> str:
         raise _wrong(f"{text[:100]!r} is not the address of a provider", hint) from None
     if not _is_host(parts.hostname or ""):
         raise _wrong(f"{parts.hostname} is not the name of a server", hint)
-    if parts.scheme == "http" and not loopback(parts.hostname or ""):
+    if parts.scheme == "http" and not is_loopback_host(parts.hostname or ""):
         raise _wrong("without TLS, anybody in the network could log in as anybody", "use https://")
     return text
 

@@ -18,8 +18,8 @@ from django.core.mail import EmailMessage
 from django.urls import reverse
 from requests import RequestException
 
-from capabilities.rules.hosts import loopback
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DMS
 from dmsweb.accounts.mail import mail_sender, mail_server
 from dmsweb.accounts.openid.adapter import provider_get
@@ -122,7 +122,7 @@ def _remedy(error: httpx.HTTPError) -> str:
         return "Check the spelling, or add the name to your DNS."
     if step == "tls":
         return "An address with https:// needs a proxy with a valid certificate before the site."
-    if loopback(bind := os.environ.get("DMS_BIND", "")):
+    if is_loopback_host(bind := os.environ.get("DMS_BIND", "")):
         return (
             f"The site listens only on {bind}, port {settings.DMS_PORT}. Put a proxy before it, or restart it with "
             f"{DMS} up --bind 0.0.0.0"

@@ -16,7 +16,7 @@ from rest_framework.exceptions import AuthenticationFailed
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user, narrowed
+from capabilities.services import apply_api_scope, ensure_user_identity
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.api.auth import BearerToken
 from node.peers.exclusions import blocked_words
@@ -69,9 +69,9 @@ class SiteEntrance:
 
 def entrance_of(request: Any) -> Entrance:
     """Return the access of the caller of an HTTP request, who must be logged in."""
-    identity = identity_for_user(request.user)
+    identity = ensure_user_identity(request.user)
     if isinstance(token := getattr(request, "auth", None), ApiToken):
-        return Entrance(narrowed(identity, token.scope), request.user.pk, token=token.pk)
+        return Entrance(apply_api_scope(identity, token.scope), request.user.pk, token=token.pk)
     return Entrance(identity, request.user.pk, session=request.session.session_key)
 
 
@@ -83,7 +83,7 @@ def entrance(scope: Mapping[str, Any]) -> Entrance | None:
     user, session = scope.get("user"), scope.get("session")
     if user is None or not user.is_authenticated or session is None or not session.session_key:
         return None
-    return Entrance(identity_for_user(user), user.pk, session=session.session_key)
+    return Entrance(ensure_user_identity(user), user.pk, session=session.session_key)
 
 
 def _by_token(header: bytes) -> Entrance | None:
@@ -93,4 +93,4 @@ def _by_token(header: bytes) -> Entrance | None:
         user, row = BearerToken().authenticate_credentials(header[len(SCHEME) :].strip())
     except AuthenticationFailed:
         return None
-    return Entrance(narrowed(identity_for_user(user), row.scope), user.pk, token=row.pk)
+    return Entrance(apply_api_scope(ensure_user_identity(user), row.scope), user.pk, token=row.pk)

@@ -10,12 +10,12 @@ from typing import Any
 from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
-from capabilities.people.services import team_ids
-from capabilities.rules.numbers import NUMBERS
+from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.billing.cost.services.contracts import LIVE as COSTS
 from deployments.lifecycle.array.selectors import arrays_visible_to
 from deployments.remote.services.received_requests import RECEIVED
@@ -40,7 +40,7 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
         wanted.setdefault(kind, set()).add(key)
     allowed = {f"identity.{identity.pk}", live_group(identity.pk), COSTS}
     if wanted.get("team"):
-        allowed |= {f"team.{key}" for key in team_ids(identity)}
+        allowed |= {f"team.{key}" for key in list_team_ids(identity)}
     deployments = wanted.get("deployment", set()) | wanted.get("stats", set())
     if deployments:
         keys = visible_to(identity).filter(pk__in=deployments).values_list("pk", flat=True)
@@ -50,7 +50,7 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
         allowed |= {f"array.{key}" for key in arrays.values_list("pk", flat=True)}
     if wanted.get("node"):
         allowed |= {f"node.{key}" for key in nodes_visible_to(identity).values_list("pk", flat=True)}
-    if sees_all(identity):
+    if can_see_all_deployments(identity):
         allowed |= {group for group in groups if group == RECEIVED or group.startswith("identity.")}
     return [group for group in groups if group in allowed]
 
@@ -76,7 +76,7 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             await self.close()
             return
         try:
-            self.held.enter_context(await PAGES.aheld((who.identity.pk,)))
+            self.held.enter_context(await PAGES.ahold_slot((who.identity.pk,)))
         except Refusal as refusal:
             logger.warning("%s: %s", who.identity, refusal.detail)
             await self.close()

@@ -14,8 +14,8 @@ from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
 from django.utils import timezone
 
-from capabilities.connections import disconnect
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery, from_params
 from deployments.lifecycle.allocation.logs import FOLLOWERS, log_check
@@ -69,9 +69,9 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         self.watch(who, look)
         try:
-            release = await FOLLOWERS.atake((who.identity.pk,))
+            release = await FOLLOWERS.aacquire((who.identity.pk,))
         except Refusal as refusal:
-            await self.send_json({"end": True, "problem": refusal.told})
+            await self.send_json({"end": True, "problem": refusal.detail_with_hint})
             await self.close(REFUSED_BUSY)
             return
         queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE_CHUNKS)
@@ -110,7 +110,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             if OUTSIDE.logs is None:
                 return "this process cannot read logs"
             chunks = OUTSIDE.logs.read(self.allocation, self.query, stopped=self.stopped.is_set)
-            disconnect()
+            close_database_connection()
             for chunk in chunks:
                 if self.stopped.is_set() or not self._put(loop, queue, chunk):
                     break
@@ -119,7 +119,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             problem = f"the log cannot be read: {error}"
         finally:
             self._put(loop, queue, None)
-            disconnect()
+            close_database_connection()
         return problem
 
     def _put(

@@ -14,8 +14,8 @@ from functools import partial
 from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.access.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
@@ -56,10 +56,10 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
                 self.ticket = self.given_ticket()
                 if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                     raise refusal
-                held.enter_context(await CONNECTIONS.aheld(await self.holder()))
+                held.enter_context(await CONNECTIONS.ahold_slot(await self.holder()))
                 streams = await self._connected(who.identity.name)
             except Refusal as refusal:
-                await self.send(text_data=json.dumps({"error": refusal.problem()}))
+                await self.send(text_data=json.dumps({"error": refusal.to_problem()}))
                 await self.close(REFUSED)
                 return
             self.watch(who, look_at(who, partial(open_refused, ticket=self.ticket)))

@@ -32,7 +32,7 @@ from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
 from django.db import connections
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.messages import SIZE_MAX
 from deployments.access.exec.selectors import AllocationEnded, find_stop_reason
@@ -334,7 +334,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         await self.send(text_data=json.dumps(message))
 
     async def _refuse(self, refusal: Refusal) -> None:
-        await self._say({"error": refusal.problem()})
+        await self._say({"error": refusal.to_problem()})
         await self.close(REFUSED)
 
     async def disconnect(self, code: int) -> None:

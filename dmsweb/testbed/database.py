@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psycopg
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import write_private
 from dmsweb.launch.processes.logs import last_line

@@ -21,7 +21,7 @@ from pathlib import Path
 from docker import APIClient
 from docker.errors import DockerException
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.launch.processes.logs import last_line
 from dmsweb.testbed.rules.plan import NETWORK_BITS, SitePlan

@@ -10,7 +10,7 @@ from concurrent.futures import Executor
 from itertools import combinations
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.client import Client

@@ -17,7 +17,7 @@ import struct
 import time
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 PACKET_MAX = 65_536

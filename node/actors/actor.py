@@ -26,17 +26,17 @@ from django.db import close_old_connections, connections
 from django.utils import timezone
 
 from capabilities import selectors
-from capabilities.anchor.rules.context import CapabilityContext, Decision, permits
-from capabilities.connections import disconnect
+from capabilities.anchor.rules.context import AccessDecision, CapabilityContext, decide_access
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.cache import Recent
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.cache import LruCache
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import NS, moment_of
-from capabilities.services import identity_for_peer
+from capabilities.rules.times import NS, ns_to_datetime
+from capabilities.services import ensure_peer_identity
 from node.actors import nonces
 from node.actors.dispatch import LIMITER, not_authorized, record, run, unknown
 from node.actors.patience import Caller, Patience
@@ -63,7 +63,7 @@ class Admitted:
     """An invocation that is allowed: the invoker, the decision with its tokens, and whether the invoker is a root."""
 
     invoker: Identity
-    decision: Decision
+    decision: AccessDecision
     root: bool
 
 
@@ -75,10 +75,10 @@ class Actor:
         self._clock = clock
         self._nonces = itertools.count(clock())
         self.handle = Handle.of_key(key.public)
-        self.did = did_of(key.public)
+        self.did = encode_did_key(key.public)
         self.mailbox = mailbox
         self.replies = Replies()
-        self._identities: Recent[str, Identity] = Recent(IDENTITIES_KEPT)
+        self._identities: LruCache[str, Identity] = LruCache(IDENTITIES_KEPT)
         self._shown = Shown()
         self._node: tuple[float, Node] | None = None
 
@@ -111,7 +111,7 @@ class Actor:
             reply_to=f"{REPLY_TO}{nonce}" if reply else "",
             topic=topic,
         )
-        context = selectors.site_context()
+        context = selectors.get_site_context()
         if topic and to == EMPTY:
             tokens = context.provide_broadcast(
                 self._key, own_id=self.did, topic=topic, expires_ns=draft.expires_ns, capabilities=[behavior]
@@ -145,7 +145,7 @@ class Actor:
         except Refusal as refusal:
             if not envelope.reply_to:
                 raise
-            return self._reply(envelope, refusal.problem())
+            return self._reply(envelope, refusal.to_problem())
         return self._reply(envelope, answer) if envelope.reply_to else None
 
     def _check_receiver(self, envelope: Envelope) -> None:
@@ -162,7 +162,7 @@ class Actor:
     def _admit(self, envelope: Envelope, caller: Caller) -> Callable[[], Payload]:
         """Check that the sender may invoke the behavior, and return the rest of the work as a function."""
         now_ns = self._clock()
-        context = selectors.site_context()
+        context = selectors.get_site_context()
         refuse_ended(envelope, context.ended)
         refuse_blocked(envelope)
         if envelope.behavior.startswith(REPLY_TO):
@@ -227,11 +227,11 @@ class Actor:
             decision = self._speaks_for(envelope, decision, claimed)
         elif not decision.allowed and claimed == subject:
             # A root's key, and a key that holds tokens of this site, need no tokens in the envelope.
-            own, topic = selectors.tokens_of(subject), envelope.topic if envelope.broadcast else ""
-            held = permits(context, subject, entry.path, own, now_ns, topic=topic)
+            own, topic = selectors.list_held_tokens(subject), envelope.topic if envelope.broadcast else ""
+            held = decide_access(context, subject, entry.path, own, now_ns, topic=topic)
             decision = held if held.allowed else decision
         if not decision.allowed:
-            ended = selectors.revoked_words(claimed, entry.path)
+            ended = selectors.describe_revocation(claimed, entry.path)
             refusal = not_authorized(subject, entry.path, "; ".join(filter(None, (decision.why, ended))))
             if envelope.broadcast:
                 # Anybody can broadcast to every site, each time with a new key. A row for each would push the rest
@@ -250,7 +250,7 @@ class Actor:
             )
             raise refusal
         invoker = self._identity(claimed)
-        if invoker.user_id is not None and (name := selectors.disabled_account(claimed)):
+        if invoker.user_id is not None and (name := selectors.find_disabled_username(claimed)):
             raise not_authorized(subject, entry.path, f"the account {name} is disabled")
         return Admitted(invoker, decision, _is_root(claimed, context))
 
@@ -258,7 +258,7 @@ class Actor:
         # Rows of identities are never deleted and their DIDs never change.
         identity = self._identities.get(did)
         if identity is None:
-            identity = identity_for_peer(did, identity_name)
+            identity = ensure_peer_identity(did, identity_name)
             self._identities.put(did, identity)
         return identity
 
@@ -271,7 +271,7 @@ class Actor:
             kept = self._node = (now, site_node())
         return kept[1]
 
-    def _speaks_for(self, envelope: Envelope, decision: Decision, claimed: str) -> Decision:
+    def _speaks_for(self, envelope: Envelope, decision: AccessDecision, claimed: str) -> AccessDecision:
         """Return `decision` if its token shows that the sender's id acts for the DID that it names.
 
         That DID itself must have issued the token, for a message to this node. A token that it merely granted to
@@ -281,7 +281,7 @@ class Actor:
         used = decision.token
         if used is not None and used.issuer == claimed and (used.audience == self.did or envelope.broadcast):
             return decision
-        return Decision(
+        return AccessDecision(
             False, f"the token does not show that {envelope.sender.id_did} acts for {claimed} at this node"
         )
 
@@ -313,7 +313,7 @@ class Actor:
                 source="peer",
                 remote_addr=caller.address,
                 request_id=request_id,
-                expires_at=moment_of(envelope.expires_ns),
+                expires_at=ns_to_datetime(envelope.expires_ns),
                 is_root=admitted.root,
                 no_reply=not envelope.reply_to,
             )
@@ -330,7 +330,7 @@ class Actor:
         # Some messages expire only after hours. No connection waits that long for a handler that is stuck.
         left_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
         if self.mailbox.waiting > NUMBERS.mailbox_workers:
-            disconnect()
+            close_database_connection()
         try:
             return future.result(timeout=max(left_s, 0.0))
         except (FutureTimeout, CancelledError):

@@ -18,14 +18,14 @@ from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
 
-from capabilities.anchor.rules.context import Decision
-from capabilities.audit.recorder import recording
-from capabilities.audit.rules import clean
+from capabilities.anchor.rules.context import AccessDecision
+from capabilities.audit.recorder import record_changes
+from capabilities.audit.rules import redact_secrets
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
-from capabilities.rules.full_disk import disk_full
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
-from capabilities.services import audit
+from capabilities.services import record_audit_entry
 from node.actors.impact import watch_impact
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.limits import Limiter, Limits
@@ -50,7 +50,7 @@ def record(
     changes: list[dict[str, Any]] | None = None,
 ) -> None:
     """Write the audit entry of one invocation, without secrets."""
-    audit(
+    record_audit_entry(
         actor=actor,
         path=path,
         outcome=outcome,
@@ -67,7 +67,7 @@ def redacted(payload: Any) -> dict[str, Any]:
     """Return what the audit log keeps of a request: no secrets, bounded size."""
     if not isinstance(payload, Mapping):
         return {}
-    kept = clean(payload)
+    kept = redact_secrets(payload)
     text = json.dumps(kept, cls=DjangoJSONEncoder)
     if len(text) > NUMBERS.audit_request_max_bytes:
         return {"left_out": f"{len(text)} bytes", "members": sorted(kept)[:50]}
@@ -118,7 +118,7 @@ def not_authorized(who: str, path: str, why: str) -> Refusal:
 
 
 def run(
-    entry: Behavior, call: Call, payload: Any, decision: Decision, topic: str = "", *, within: str = ""
+    entry: Behavior, call: Call, payload: Any, decision: AccessDecision, topic: str = "", *, within: str = ""
 ) -> Message:
     """Run an authorised invocation within the limits of its class. `within`: the caller's span on another site."""
     LIMITER.acquire(entry.declared, topic)
@@ -151,7 +151,7 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
     changes: list[dict[str, Any]] = []
     begin = time.perf_counter()
     try:
-        with recording(entry.changes) as recorder:
+        with record_changes(entry.changes) as recorder:
             request = parse(entry.request, payload, entry.path)
             if isinstance(request, OnNode) and request.node:
                 call = replace(call, node=node_named(request.node))
@@ -163,7 +163,7 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
         outcome, reason = AuditEntry.Outcome.REFUSED, f"{refusal.code}: {refusal.detail}"
         raise
     except Exception as error:
-        if full := disk_full(error):
+        if full := find_disk_full_refusal(error):
             outcome, reason = AuditEntry.Outcome.FAILED, f"{full.code}: {full.detail}"
             raise full from error
         logger.exception("behavior %s failed, request %s", entry.path, call.request_id)

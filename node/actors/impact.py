@@ -61,7 +61,7 @@ def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator
         warnings = _finish(recheck)
         if warnings and asks:
             # Tokens are cached by their ids, which SQLite gives to other tokens after a rollback.
-            selectors.forget()
+            selectors.clear_context_cache()
             hint = f"to go on, send the request without the header {CONFIRM_HEADER}"
             refusal = Refusal(AFFECTS_WORK, "; ".join(warnings), status=409, hint=hint)
             refusal.members[FIELD] = warnings

@@ -13,7 +13,7 @@ from datetime import datetime
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
-from capabilities.services import authorize, forget, is_root
+from capabilities.services import authorize, clear_rights_cache, is_root
 from node.actors.actor import local_actor
 from node.actors.dispatch import find, not_authorized, record, run
 from node.actors.impact import Impact
@@ -46,7 +46,7 @@ def invoke(
     """Invoke the behavior `path` as `identity` and return its response. Raise Refusal when a check fails."""
     entry = find(path)
     # Remembered rights only serve to draw pages. An invocation reads them again.
-    forget(identity)
+    clear_rights_cache(identity)
     decision = authorize(identity, path)
     if not decision.allowed:
         refusal = not_authorized(identity.name or identity.did, path, decision.why)

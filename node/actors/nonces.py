@@ -8,7 +8,7 @@ import time
 
 from django.db import connections, router
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from node.actors.rules.envelope import Envelope

@@ -27,7 +27,7 @@ class Patience:
 
     def left(self, address: str) -> float:
         """Return how many refusals the address may still cause."""
-        return self._buckets.left(address_key(address))
+        return self._buckets.estimate_remaining(address_key(address))
 
     def check(self, address: str) -> None:
         """Raise Refusal `too_many_refusals`, with the time to wait, when the address has caused too many."""

@@ -7,13 +7,13 @@ from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.times import moment_of
-from capabilities.selectors import CONTEXT, site_context
+from capabilities.rules.times import ns_to_datetime
+from capabilities.selectors import CONTEXT, get_site_context
 from capabilities.token.rules.chains import subsumes
-from capabilities.token.services import ending, ends_soon
+from capabilities.token.services import is_expiring_soon, list_expiring_grants
 from node.alarm import rules
 from node.firewall.rules.standing import State
 from node.firewall.selectors import standings
@@ -145,17 +145,17 @@ def certificate_tell(subject: str, validity: rules.Validity, remedy: str, now: d
 
 def grants_tell(now: datetime) -> None:
     """Tell of the grants that end soon: those that were issued here, and those that this site holds."""
-    for row in ending(now):
+    for row in list_expiring_grants(now):
         title = f"A grant to {row.owner} ends {_at(row.expires_at)}"
         text = f"Renew it on the page, or with {DMS} cap renew {row.pk}."
         notify_operators(Kind.EXPIRING, key=f"grant:{row.pk}", title=title, text=text, path=GRANTS_PAGE)
-    context = site_context()
+    context = get_site_context()
     held = [one for one in context.anchors.provide if one.action == "delegate" and one.issuer != context.did]
     anchors = Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.PROVIDE)
     got_at = dict(anchors.values_list("key", "created_at"))
     for token in held:
-        ends_at = moment_of(token.expires_ns)
-        if not ends_soon(got_at.get(token.key, now), ends_at, now):
+        ends_at = ns_to_datetime(token.expires_ns)
+        if not is_expiring_soon(got_at.get(token.key, now), ends_at, now):
             continue
         if not any(other.expires_ns > token.expires_ns and subsumes(other, token) for other in held):
             issuer = identity_name(token.issuer)

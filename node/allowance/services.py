@@ -10,7 +10,7 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import identity_named, team_get
+from capabilities.people.services import get_visible_team, resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.snapshot import read_once
@@ -141,8 +141,8 @@ def _whom(asker: Identity, key: str) -> tuple[Identity | None, Team | None]:
     if key == EVERYBODY:
         return None, None
     if "/" in key:
-        return None, team_get(asker, key)
-    person = identity_named(
+        return None, get_visible_team(asker, key)
+    person = resolve_identity(
         key,
         f"give the name of an account ({DMS} user list), ORGANISATION/TEAM ({DMS} team list), or everybody",
     )

@@ -7,7 +7,7 @@ from typing import Any
 from django.contrib import messages
 from django.http import HttpRequest
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.allowance.forms import AllowanceForm
@@ -20,7 +20,7 @@ GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw"
 
 def allowances_panel(request: HttpRequest, node: Node, form: AllowanceForm | None) -> dict[str, Any]:
     """Return what the panel shows: all allowances to people who may give them, to others only their own."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     may_give = invocation.may(identity, GIVE)
     shown = invocation.may(identity, LIST)
     return {

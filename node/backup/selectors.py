@@ -8,12 +8,12 @@ from typing import Final
 
 from django.db.models import QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import unseal_secret
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, sees_all
+from capabilities.services import authorize, can_see_all_deployments
 from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.location import Location
 from node.models import Volume
@@ -26,7 +26,7 @@ SET: Final = "/dms/backup/set"
 
 def sees_all_backups(identity: Identity) -> bool:
     """Say whether other people's backups are open to somebody. Whoever chooses the repository can read them anyway."""
-    return sees_all(identity) and authorize(identity, SET).allowed
+    return can_see_all_deployments(identity) and authorize(identity, SET).allowed
 
 
 def decides_on(identity: Identity, volume: Volume) -> bool:

@@ -9,8 +9,8 @@ from typing import Final
 
 from django.db import transaction
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from node.backup.models import BackupRepository, Snapshot
 from node.backup.rules.keeping import Keep, kept
 from node.backup.rules.snapshots import Stored

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.anchor.rules.context import CapabilityContext, Decision
-from capabilities.rules.cache import Recent
-from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.times import moment_of
+from capabilities.anchor.rules.context import AccessDecision, CapabilityContext
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.cache import LruCache
+from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.tokens import Token
 from node.models import Peer, ShownToken
 
@@ -22,9 +22,9 @@ class Shown:
     """Stores what each sender shows. A message with the same delegations as an earlier one costs no query."""
 
     def __init__(self) -> None:
-        self._stored: Recent[tuple[bytes, ...], bool] = Recent(SENDERS_KEPT)
+        self._stored: LruCache[tuple[bytes, ...], bool] = LruCache(SENDERS_KEPT)
 
-    def note(self, context: CapabilityContext, sender: str, decision: Decision) -> None:
+    def note(self, context: CapabilityContext, sender: str, decision: AccessDecision) -> None:
         """Store the delegations to `sender` on which the valid tokens of its message rest.
 
         A known site's are all kept, because this site may come to trust their issuers. Anybody can make up further
@@ -56,7 +56,7 @@ def _store(subject: str, tokens: list[Token]) -> None:
             subject=subject,
             digest=token.digest.hex(),
             text=token.text(),
-            expires_at=moment_of(token.expires_ns),
+            expires_at=ns_to_datetime(token.expires_ns),
         )
         for token in tokens
         if token.digest.hex() not in present

@@ -13,8 +13,8 @@ from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Identity
 from capabilities.models import Token as TokenRow
 from capabilities.rules.product import DMS
-from capabilities.selectors import rows_of, site_context, tokens_of
-from capabilities.token.rules.access_check import Opening, may_delegate, openings
+from capabilities.selectors import get_site_context, list_held_tokens, select_token_by_key
+from capabilities.token.rules.access_check import AccessRoute, list_access_routes, map_accepted_delegators
 from capabilities.token.rules.chains import covered, implies
 from capabilities.token.rules.tokens import Token
 from node.actors.rules.message import Message
@@ -53,11 +53,11 @@ class WaysLeft(Message):
 
 def ways_left(who: str, taken: Sequence[str], kept: Sequence[str] = ()) -> list[Way]:
     """Return the ways by which `who` may still invoke something below the paths `taken`, except below `kept`."""
-    context, now_ns = site_context(), time.time_ns()
+    context, now_ns = get_site_context(), time.time_ns()
     if who == context.did or who in context.ended or barred(who) or covered(tuple(kept), taken):
         return []
     name, site = _name(who), Peer.objects.filter(did=who).exists()
-    found = openings(context, who, taken, tokens_of(who), sent_by(who), now_ns, kept=kept)
+    found = list_access_routes(context, who, taken, list_held_tokens(who), sent_by(who), now_ns, kept=kept)
     # Only their issuers can revoke the tokens of others. All that a site holds are closed by one command.
     foreign = [one for one in found if site and one.token and not _is_ours(context, one.token)]
     ways = [_way(context, who, name, one) for one in found if one not in foreign]
@@ -75,9 +75,9 @@ def ways_left(who: str, taken: Sequence[str], kept: Sequence[str] = ()) -> list[
 
 def ways_past_block(who: str) -> list[Way]:
     """Return the ways that a block leaves open to a site: it refuses only the messages in that site's own name."""
-    context, name = site_context(), _name(who)
-    trusted = may_delegate(context, ("/",), time.time_ns()).get(who, ())
-    passed_on = [token for token in tokens_of(who) if token.action == "delegate" and token.depth != 1]
+    context, name = get_site_context(), _name(who)
+    trusted = map_accepted_delegators(context, ("/",), time.time_ns()).get(who, ())
+    passed_on = [token for token in list_held_tokens(who) if token.action == "delegate" and token.depth != 1]
     paths = [*trusted, *(path for token in passed_on for path in token.capabilities)]
     through = f"Tokens that {name} gives to other keys and sites still count here."
     return [_ending(who, through, paths)] if paths else []
@@ -87,7 +87,7 @@ def _is_ours(context: CapabilityContext, token: Token) -> bool:
     return bool(_number(token)) or token in context.anchors.require
 
 
-def _way(context: CapabilityContext, who: str, name: str, opening: Opening) -> Way:
+def _way(context: CapabilityContext, who: str, name: str, opening: AccessRoute) -> Way:
     token, paths = opening.token, list(opening.paths)
     if token is None:
         through, command, effect = f"{name} is a root of this node.", _unroot(who), GOES_ON
@@ -112,7 +112,7 @@ def _through_trusted(
     context: CapabilityContext, who: str, name: str, taken: Sequence[str], now_ns: int
 ) -> Iterator[Way]:
     """Yield the way that others can open without asking. This site learns of their token only when it is shown."""
-    trusted = may_delegate(context, taken, now_ns)
+    trusted = map_accepted_delegators(context, taken, now_ns)
     people = Identity.objects.filter(kind=Identity.Kind.USER).values_list("did", flat=True)
     others = sorted(trusted.keys() - {who, *people})
     if others:
@@ -131,7 +131,7 @@ def _under_way(who: str, name: str) -> Iterator[Way]:
 
 def _distrust(context: CapabilityContext, token: Token) -> str:
     """Return the command after which this node does not accept a delegation that somebody else issued."""
-    if number := next(filter(None, map(_number, token.links())), 0):
+    if number := next(filter(None, map(_number, token.iter_chain())), 0):
         return f"{DMS} cap revoke {number}"
     commands = [_unroot(did) for did in sorted(context.roots.intersection(token.issuers))]
     commands += [_unanchor(anchor) for anchor in context.anchors.require if anchor.subject in token.issuers]
@@ -152,7 +152,7 @@ def _unanchor(anchor: Token) -> str:
 
 def _number(token: Token) -> int:
     """Return the number of a token that was issued here, else 0."""
-    return rows_of(token.key).values_list("pk", flat=True).first() or 0
+    return select_token_by_key(token.key).values_list("pk", flat=True).first() or 0
 
 
 def _name(did: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from django import forms
 
 from capabilities.rules.refusal import Reason
-from capabilities.rules.times import seconds
+from capabilities.rules.times import parse_span_seconds
 from node.capability.rules.location import CONTINENTS
 from node.capability.rules.money import Rates, Unclear
 from node.capability.rules.preferences import CONTRACTS, DAYS, TIGHT, Hours, Span
@@ -196,7 +196,7 @@ class CapabilityForm(BehaviorForm):
     def clean_lock_bids(self) -> float | None:
         """Return the seconds as a number."""
         text = self.cleaned_data["lock_bids"].replace(" ", "")
-        if (span := seconds(text)) is not None:
+        if (span := parse_span_seconds(text)) is not None:
             return span
         try:
             return float(text) if text else None

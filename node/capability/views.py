@@ -10,7 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_http_methods, require_POST
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
@@ -54,7 +54,7 @@ def _figures(done: BenchmarkRun | None) -> list[tuple[str, dict[str, Any]]]:
 
 
 def _node(request: HttpRequest, pk: str) -> Node:
-    return get_object_or_404(nodes_visible_to(identity_of(request)), pk=pk)
+    return get_object_or_404(nodes_visible_to(get_caller_identity(request)), pk=pk)
 
 
 @login_required

@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS, FirewallResponse
@@ -27,7 +27,7 @@ TITLES = {GUESTS: "All guests", OWN: "The people of this site"}
 @login_required
 def node_firewall(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the state and the rules of the firewall. A POST changes a rule, or accepts that it does not hold."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     demand(request, STATUS)
     node = get_object_or_404(nodes_visible_to(identity), pk=pk)
     wrong = None

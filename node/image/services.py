@@ -10,8 +10,8 @@ from django.db import transaction
 from django.db.models import Sum
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from node.image.models import Image
@@ -110,7 +110,7 @@ def demand_image_room(node: Node, owner_id: int | None, size_bytes: int) -> None
     """Raise Refusal if another image is more than the owner's part. Unused images do not count: they give way."""
     rows = Image.objects.filter(node=node, brought=True, state=State.HERE, busy=True).order_by()
     held = dict(rows.values_list("owner_id").annotate(sum=Sum("counted_bytes")))
-    IMAGES.demand(own=held.get(owner_id, 0), used=sum(held.values()), wanted=size_bytes)
+    IMAGES.require_capacity(own=held.get(owner_id, 0), used=sum(held.values()), wanted=size_bytes)
 
 
 def image_pull_ask(node: Node, owner: Identity, name: str) -> Image:

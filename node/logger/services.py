@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, transaction
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.logger.rules.lines import Writer
 from node.logger.rules.sender import SENDER

@@ -12,7 +12,7 @@ from rest_framework.generics import get_object_or_404
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from node.actors.rules.shapes import schema_of
 from node.capability.rules.benchmark import Figure
 from node.capability.services import Located, place_of, source_of
@@ -262,26 +262,30 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
 
     def get_queryset(self) -> QuerySet[Node]:
         """Return what the caller may see."""
-        rows = nodes_visible_to(identity_of(self.request)).select_related("onboarding")
+        rows = nodes_visible_to(get_caller_identity(self.request)).select_related("onboarding")
         return rows.prefetch_related("allowed")
 
     @listed(SampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List the node's usage samples, newest first."""
-        rows = samples_visible_to(identity_of(request)).filter(node=self.get_object()).order_by("-at")
+        rows = samples_visible_to(get_caller_identity(request)).filter(node=self.get_object()).order_by("-at")
         return page_of(self, rows)
 
     @listed(NodeEventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:
         """List the node's timeline, newest first."""
-        rows = node_events_visible_to(identity_of(request)).filter(node=self.get_object()).order_by("-at")
+        rows = (
+            node_events_visible_to(get_caller_identity(request))
+            .filter(node=self.get_object())
+            .order_by("-at")
+        )
         return page_of(self, rows)
 
     @listed(ForeignContainerSerializer)
     def foreign(self, request: Request, pk: str = "") -> Response:
         """List the external containers on the node's engines; for administrators of the node."""
         rows = (
-            external_containers_visible_to(identity_of(request))
+            external_containers_visible_to(get_caller_identity(request))
             .filter(node=self.get_object())
             .order_by("name", "pk")
         )
@@ -290,7 +294,7 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
     @listed(BenchmarkSerializer)
     def benchmarks(self, request: Request, pk: str = "") -> Response:
         """List the benchmarks of the node, newest first."""
-        rows = benchmarks_visible_to(identity_of(request)).filter(node=self.get_object())
+        rows = benchmarks_visible_to(get_caller_identity(request)).filter(node=self.get_object())
         return page_of(self, rows.order_by("-asked_at", "-pk"))
 
     @extend_schema(responses={200: schema_of(LedgerDocument)})
@@ -331,7 +335,7 @@ class NodeEventViewSet(Exported, viewsets.ReadOnlyModelViewSet[NodeEvent]):
 
     def get_queryset(self) -> QuerySet[NodeEvent]:
         """Return what the caller may see."""
-        return node_events_visible_to(identity_of(self.request))
+        return node_events_visible_to(get_caller_identity(self.request))
 
 
 class ReservationViewSet(viewsets.ReadOnlyModelViewSet[Reservation]):
@@ -349,7 +353,7 @@ class ReservationViewSet(viewsets.ReadOnlyModelViewSet[Reservation]):
 
     def get_queryset(self) -> QuerySet[Reservation]:
         """Return what the caller may see."""
-        return reservations_visible_to(identity_of(self.request))
+        return reservations_visible_to(get_caller_identity(self.request))
 
     def get_object(self) -> Reservation:
         """Return the line of an allocation. While a successor waits it has two, and the older one is meant."""
@@ -374,4 +378,4 @@ class PortViewSet(viewsets.ReadOnlyModelViewSet[PortReservation]):
 
     def get_queryset(self) -> QuerySet[PortReservation]:
         """Return what the caller may see."""
-        return ports_visible_to(identity_of(self.request))
+        return ports_visible_to(get_caller_identity(self.request))

@@ -8,7 +8,7 @@ from typing import Any
 
 from django import forms
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from node.capability.rules.preferences import INTERRUPTIBLE, is_interruptible

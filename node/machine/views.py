@@ -12,7 +12,7 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
@@ -49,7 +49,11 @@ SHOWN = 100
 
 
 def _nodes(request: HttpRequest) -> QuerySet[Node]:
-    return nodes_visible_to(identity_of(request)).select_related("onboarding", "identity").order_by("name")
+    return (
+        nodes_visible_to(get_caller_identity(request))
+        .select_related("onboarding", "identity")
+        .order_by("name")
+    )
 
 
 def _of(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
@@ -61,7 +65,7 @@ def _of(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
 def node_detail(request: HttpRequest, pk: str) -> HttpResponse:
     """Show one node: its hardware, offer, allowances, reservations and timeline. A POST gives or withdraws an
     allowance."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     node = get_object_or_404(_nodes(request), pk=pk)
     wrong = None
     if request.method == "POST" and (wrong := allowance_posted(request, node)) is None:

@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, Generic, Protocol, TypeVar
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.network.buckets import Buckets
 
 Value = TypeVar("Value")
@@ -120,7 +120,7 @@ class Reader(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """How much a node accepts; see `capabilities.rules.numbers`."""
+    """How much a node accepts; see `capabilities.config.numbers`."""
 
     message_max_bytes: int = NUMBERS.envelope_max_bytes
     ahead_max_s: float = NUMBERS.envelope_max_ahead_s

@@ -8,13 +8,13 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.network.claims import Claim, State
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pace:
-    """How often members probe each other and pass on news; see `capabilities.rules.numbers`."""
+    """How often members probe each other and pass on news; see `capabilities.config.numbers`."""
 
     probe_s: float = NUMBERS.member_probe_s
     probe_timeout_s: float = NUMBERS.member_probe_timeout_s

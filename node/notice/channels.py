@@ -12,11 +12,11 @@ from typing import Final
 from django.conf import settings
 from django.db import transaction
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from node.notice.models import Channel
 from node.notice.rules.addresses import address_read, schemes_in
 from node.notice.rules.kinds import Kind, Way
@@ -66,7 +66,7 @@ def stored(channel: Channel) -> Channel:
 
 def schemes_for(person: Identity) -> list[str] | None:
     """Return the schemes of Apprise that the person may use; None for an administrator, who may use all."""
-    if person.did in site_context().roots:
+    if person.did in get_site_context().roots:
         return None
     return schemes_in(settings.DMS_APPRISE_SCHEMES or stored_settings().apprise_schemes)
 

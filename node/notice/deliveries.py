@@ -14,9 +14,9 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.notice.channels import channels_of, lacks, stored, target_of
 from node.notice.models import Channel, Delivery, Notice
@@ -88,7 +88,7 @@ def deliver_next(channel_pk: int, send: Sender) -> bool:
 
 def _allowed_target(row: Delivery, now: datetime) -> Target:
     kinds = kinds_for(row.channel.owner)
-    if row.channel.owner.shut_out or not (row.notice.kind in kinds if row.notice else kinds):
+    if row.channel.owner.is_disabled or not (row.notice.kind in kinds if row.notice else kinds):
         raise Refusal("not_authorized", "your right to this notice has ended", status=403)
     return target_of(row.channel, now)
 

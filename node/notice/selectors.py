@@ -6,7 +6,7 @@ from django.db.models import Max, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.models import Identity, Token
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from capabilities.services import authorize
 from capabilities.token.rules.chains import implies
 from node.notice.models import Delivery, Notice
@@ -22,7 +22,7 @@ def operators() -> list[Identity]:
         for did, paths in held.values_list("subject", "capabilities")
         if any(implies(one, OPERATES) for one in paths)
     }
-    people = Identity.objects.filter(did__in=likely.union(site_context().roots), user__is_active=True)
+    people = Identity.objects.filter(did__in=likely.union(get_site_context().roots), user__is_active=True)
     return [one for one in people if authorize(one, OPERATES).allowed]
 
 

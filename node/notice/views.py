@@ -16,7 +16,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.notice.behaviors import CHANNEL, DELIVERY, LIST, READ
 from node.notice.forms import ChannelForm
@@ -40,7 +40,7 @@ BUTTONS: Final[dict[str, tuple[str, dict[str, bool], str]]] = {
 @require_http_methods(["GET", "POST"])
 def notices(request: HttpRequest) -> HttpResponse:
     """List the person's notices. A POST marks one as read and opens its page, or marks all `until` one."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     mine = notices_of(identity)
     if request.method == "GET":
         demand(request, LIST)
@@ -62,7 +62,7 @@ def notices(request: HttpRequest) -> HttpResponse:
 def bell(request: HttpRequest) -> HttpResponse:
     """Return the newest notices, which a page fetches when its bell is opened."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     context = {"notices": list(notices_of(identity)[:BELL_ROWS]), "unread": unread_of(identity).exists()}
     return render(request, "notices/newest.html", context)
 
@@ -90,7 +90,7 @@ def channels(request: HttpRequest) -> HttpResponse:
     kinds = [(kind, ABOUT[Kind(kind)]) for kind in known["Kinds"]]
     context = {
         "channels": known["Channels"],
-        "last": last_deliveries(identity_of(request)),
+        "last": last_deliveries(get_caller_identity(request)),
         "groups": [
             ("Your work", [one for one in kinds if not one[1].operators]),
             ("This site", [one for one in kinds if one[1].operators]),
@@ -98,7 +98,9 @@ def channels(request: HttpRequest) -> HttpResponse:
         "schemes": known["Schemes"],
         "form": form if form.errors else ChannelForm(),
         "made": made,
-        "page": Paginator(deliveries_of(identity_of(request)), PAGE_ROWS).get_page(request.GET.get("page")),
+        "page": Paginator(deliveries_of(get_caller_identity(request)), PAGE_ROWS).get_page(
+            request.GET.get("page")
+        ),
     }
     status = HTTPStatus.UNPROCESSABLE_ENTITY if form.errors else HTTPStatus.OK
     return render(request, "notices/channels.html", context, status=status)

@@ -19,7 +19,7 @@ class BehaviorForm(forms.Form):
         for reason in refusal.reasons:
             self.add_error(self.field_for(reason), _told(reason))
         if not refusal.reasons:
-            self.add_error(None, refusal.told)
+            self.add_error(None, refusal.detail_with_hint)
 
 
 def _told(reason: Reason) -> str:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from channels.layers import get_channel_layer
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 logger = logging.getLogger(__name__)
 

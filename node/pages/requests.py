@@ -11,7 +11,7 @@ from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
 from django.template.loader import render_to_string
 
-from capabilities.caller import address_of, identity_of
+from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.actors.impact import Impact
@@ -33,11 +33,11 @@ def response_of(
     """Invoke a behavior as `invoke` does, and return its response as an object."""
     impact = Impact()
     response = invocation.invoke(
-        identity=identity_of(request),
+        identity=get_caller_identity(request),
         path=path,
         payload=payload,
         source="admin" if within(request) else "web",
-        remote_addr=address_of(request),
+        remote_addr=get_caller_address(request),
         node=node,
         impact=impact,
     )
@@ -61,13 +61,13 @@ def refusals_told(request: HttpRequest) -> Iterator[None]:
     try:
         yield
     except Refusal as refusal:
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
 
 
 def demand(request: HttpRequest, *paths: str) -> None:
     """Raise PermissionDenied when the person may not invoke one of `paths`. The page names the missing capability."""
     for path in paths:
-        if not invocation.may(identity_of(request), path):
+        if not invocation.may(get_caller_identity(request), path):
             raise PermissionDenied(
                 f"This needs the capability {path}. Ask an administrator of this site for it."
             )

@@ -19,7 +19,7 @@ from rest_framework.decorators import action
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import address_of, identity_of, source_of
+from capabilities.caller import detect_request_source, get_caller_address, get_caller_identity
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from node.actors.dispatch import find, record
@@ -61,11 +61,11 @@ def read_impact(request: Request) -> Impact:
 def invoked(request: Request, path: str, payload: Members, impact: Impact | None = None) -> Message:
     """Invoke a behavior as the caller of a REST request."""
     return invoke(
-        identity=identity_of(request),
+        identity=get_caller_identity(request),
         path=path,
         payload=payload,
-        source=source_of(request),
-        remote_addr=address_of(request),
+        source=detect_request_source(request),
+        remote_addr=get_caller_address(request),
         impact=impact,
     )
 
@@ -90,7 +90,7 @@ class Verb:
 
     def open_to(self, request: Request) -> bool:
         """Say whether the caller holds the capability of one of the behaviors."""
-        return any(may(identity_of(request), path) for path in self.paths)
+        return any(may(get_caller_identity(request), path) for path in self.paths)
 
 
 class Verbs(viewsets.GenericViewSet[Any]):
@@ -179,12 +179,12 @@ class Verbs(viewsets.GenericViewSet[Any]):
             return parse(kind, given, verb.path).model_dump(mode="json", exclude_unset=True)
         except Refusal as refusal:
             record(
-                identity_of(request).did,
+                get_caller_identity(request).did,
                 verb.path,
                 AuditEntry.Outcome.REFUSED,
                 None,
-                source=source_of(request),
-                remote_addr=address_of(request),
+                source=detect_request_source(request),
+                remote_addr=get_caller_address(request),
                 reason=f"{refusal.code}: {refusal.detail}",
                 payload=known | self.kwargs,
             )

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from node.models import Invitation, NetworkHost, Outgoing, Peer, PeerEvent
 from node.peers.selectors.sightings import Sight, look
 from node.selectors import (
@@ -173,7 +173,7 @@ class PeerViewSet(viewsets.ReadOnlyModelViewSet[Peer]):
 
     def get_queryset(self) -> QuerySet[Peer]:
         """Return what the caller may see."""
-        return peers_visible_to(identity_of(self.request))
+        return peers_visible_to(get_caller_identity(self.request))
 
     def get_serializer_context(self) -> dict[str, Any]:
         """Add `look`, which asks the libp2p host once for all sites of a response."""
@@ -192,7 +192,7 @@ class PeerEventViewSet(viewsets.ReadOnlyModelViewSet[PeerEvent]):
 
     def get_queryset(self) -> QuerySet[PeerEvent]:
         """Return what the caller may see."""
-        return peer_events_visible_to(identity_of(self.request))
+        return peer_events_visible_to(get_caller_identity(self.request))
 
 
 class OutgoingViewSet(viewsets.ReadOnlyModelViewSet[Outgoing]):
@@ -207,7 +207,7 @@ class OutgoingViewSet(viewsets.ReadOnlyModelViewSet[Outgoing]):
 
     def get_queryset(self) -> QuerySet[Outgoing]:
         """Return what the caller may see."""
-        return outgoing_visible_to(identity_of(self.request))
+        return outgoing_visible_to(get_caller_identity(self.request))
 
 
 class InvitationViewSet(viewsets.ReadOnlyModelViewSet[Invitation]):
@@ -222,7 +222,7 @@ class InvitationViewSet(viewsets.ReadOnlyModelViewSet[Invitation]):
 
     def get_queryset(self) -> QuerySet[Invitation]:
         """Return what the caller may see."""
-        return invitations_visible_to(identity_of(self.request))
+        return invitations_visible_to(get_caller_identity(self.request))
 
 
 class NetworkHostViewSet(viewsets.ReadOnlyModelViewSet[NetworkHost]):
@@ -237,4 +237,4 @@ class NetworkHostViewSet(viewsets.ReadOnlyModelViewSet[NetworkHost]):
 
     def get_queryset(self) -> QuerySet[NetworkHost]:
         """Return what the caller may see."""
-        return network_host_visible_to(identity_of(self.request))
+        return network_host_visible_to(get_caller_identity(self.request))

@@ -10,11 +10,11 @@ import threading
 import time
 from datetime import datetime
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import CONTEXT, site_context
+from capabilities.selectors import CONTEXT, get_site_context
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
 
@@ -104,7 +104,7 @@ def refuse_ended(envelope: Envelope, ended: frozenset[str]) -> None:
 
 def check_not_ended(did: str) -> None:
     """Refuse to send messages to a site with which this one has ended its agreement."""
-    if did in site_context().ended:
+    if did in get_site_context().ended:
         hint = f"invite it again ({DMS} invite), or join it by a link of its own"
         raise Refusal(CODE, f"{ended_words(did)}: it gets no messages", status=409, hint=hint)
 

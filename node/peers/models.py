@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.rules.version import reaches
+from capabilities.rules.version import is_version_at_least
 from node.peers.rules.multiaddr import way_of
 
 
@@ -91,7 +91,7 @@ class Peer(Recorded):
 
         A site refuses requests with members that its release does not know, so new ones go only to sites that do.
         """
-        return reaches(self.version, release)
+        return is_version_at_least(self.version, release)
 
     @property
     def pin(self) -> str:

@@ -16,7 +16,7 @@ from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.firewall.selectors import new_guests
@@ -55,7 +55,7 @@ def peer_list(request: HttpRequest) -> HttpResponse:
 
 
 def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     listed = listing(identity, request.GET.dict())
     # A response to a form shows the table, too, and updates it from the page of the table.
     asked = f"?{request.GET.urlencode()}" if request.GET else ""
@@ -104,7 +104,7 @@ def peer_invite(request: HttpRequest) -> HttpResponse:
 @require_http_methods(["GET", "POST"])
 def peer_join(request: HttpRequest) -> HttpResponse:
     """Show what each site gets with an invitation link; join when the person agrees."""
-    if not invocation.may(identity_of(request), JOIN):
+    if not invocation.may(get_caller_identity(request), JOIN):
         raise PermissionDenied
     link = request.POST.get("link", "").strip()
     if request.method != "POST" or not link:
@@ -173,14 +173,14 @@ POINTS = 400
 
 
 def _peer(request: HttpRequest, pk: int) -> Peer:
-    return get_object_or_404(peers_visible_to(identity_of(request)), pk=pk)
+    return get_object_or_404(peers_visible_to(get_caller_identity(request)), pk=pk)
 
 
 @require_safe
 @login_required
 def peer_detail(request: HttpRequest, pk: int) -> HttpResponse:
     """Show one site."""
-    identity, peer = identity_of(request), _peer(request, pk)
+    identity, peer = get_caller_identity(request), _peer(request, pk)
     kind = request.GET.get("kind", "")
     events = peer_events_visible_to(identity).filter(peer=peer)
     if kind in PeerEvent.Kind.values:
@@ -259,7 +259,7 @@ def _peer_done(
 @login_required
 def message_list(request: HttpRequest) -> HttpResponse:
     """Show the messages to other sites that wait or were given up."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     context = {
         "listing": messages_listing(identity, request.GET.dict()),
         "states": Outgoing.State.values,
@@ -282,7 +282,7 @@ def message_act(request: HttpRequest) -> HttpResponse:
             invoke(request, path, {"ID": number})
             done += 1
         except Refusal as refusal:
-            refused = refusal.told
+            refused = refusal.detail_with_hint
     if done:
         messages.success(request, f"{count(done, 'message')} {'is' if done == 1 else 'are'} {said}.")
     if refused:
@@ -295,7 +295,7 @@ def message_act(request: HttpRequest) -> HttpResponse:
 @login_required
 def topology_page(request: HttpRequest) -> HttpResponse:
     """Show the page of the drawing, with a summary in words."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     drawn = topology.document(identity)
     context = {
         "node": site_node(),
@@ -311,4 +311,4 @@ def topology_page(request: HttpRequest) -> HttpResponse:
 @login_required
 def topology_sites(request: HttpRequest) -> JsonResponse:
     """Return the content of the drawing."""
-    return JsonResponse(topology.document(identity_of(request)))
+    return JsonResponse(topology.document(get_caller_identity(request)))

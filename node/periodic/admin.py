@@ -10,7 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils import timezone
 
 from capabilities.admin import ReadOnlyAdmin
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import PeriodicTask
 from node.pages.rules.formats import span
 from node.periodic.lease import living_beat

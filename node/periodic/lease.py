@@ -15,7 +15,7 @@ from typing import Final
 from redis import Redis, RedisError
 from redis.exceptions import LockError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.broker import broker
 
 KEY: Final = "dms:beat"

@@ -138,7 +138,7 @@ def _cron(line: str, after: datetime) -> CronSim:
 
 
 def _interval(text: str, span: str) -> int:
-    seconds = times.seconds(span)
+    seconds = times.parse_span_seconds(span)
     if seconds is None or seconds % 1 or not 1 <= seconds <= _INTERVAL_MAX_S:
         raise _invalid(text, "an interval is whole seconds and at most a year, such as 10m, 1h30m or 7d")
     return int(seconds)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.product import DMS
 from node.peers.rules.multiaddr import is_multiaddr
 
@@ -39,7 +39,7 @@ def host_of(address: str) -> str:
 def only_here(addresses: Iterable[str]) -> str:
     """Return the first host of these addresses if only this machine reaches all of them; otherwise nothing."""
     hosts = [host_of(one) for one in addresses]
-    return hosts[0] if hosts and all(loopback(host.strip("[]")) for host in hosts) else ""
+    return hosts[0] if hosts and all(is_loopback_host(host.strip("[]")) for host in hosts) else ""
 
 
 def invitation_warnings(addresses: Iterable[str]) -> list[str]:

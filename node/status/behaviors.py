@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from capabilities.rules.gojson import INT64_MAX
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from capabilities.token.rules.token_format import TokenListDocument
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
@@ -203,7 +203,7 @@ def _entry(node: Node, local: Node) -> NodeStatus:
         },
         "onboarded": onboarded,
         "resources": resources,
-        "config": {"name": node.name, "version": version(), "advertise": addresses},
+        "config": {"name": node.name, "version": get_release_version(), "advertise": addresses},
         "location": cast("NodePlace", place_of(node)) | {"located": source_of(node)},
         "errors": errors,
     }

@@ -7,7 +7,7 @@ from datetime import timedelta
 from django.conf import settings
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

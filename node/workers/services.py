@@ -15,13 +15,13 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities import services
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
-from capabilities.selectors import site_identity
+from capabilities.selectors import get_site_identity
 from node.actors.registry import Call
 from node.machine.services.hardware import node_event
 from node.machine.signals import freed
@@ -95,7 +95,7 @@ def worker_invite(
     expires = call.now + lifetime
     ends_ns = int(expires.timestamp() * NS)
     link = Link(
-        site_identity().did,
+        get_site_identity().did,
         host_node().name,
         tuple(addresses),
         secret,
@@ -115,7 +115,9 @@ def worker_invite(
             member_until=expires,
         )
         # The token outlives the link, so that the row can tell a late machine that the invitation has expired.
-        services.grant(site_identity(), link.holder, [REDEEM], lifetime + KEPT, action="invoke")
+        services.grant_capabilities(
+            get_site_identity(), link.holder, [REDEEM], lifetime + KEPT, action="invoke"
+        )
         node_event(
             call.node,
             "invitation",
@@ -142,7 +144,7 @@ def worker_redeem(call: Call, key: str) -> dict[str, str]:
         {
             "database_url": found["database_url"],
             "redis_url": found["redis_url"],
-            "host_did": site_identity().did,
+            "host_did": get_site_identity().did,
             "release": host_node().release,
             **({"host": OUTSIDE.host_kit()} if row.note.partition(" ")[0] == HOST else {}),
         },

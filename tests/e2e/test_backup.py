@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.backup import archive
 from dmsweb.home import Home
 from dmsweb.setup.certificate import certificate_ensure
@@ -228,7 +228,7 @@ def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> N
         answer = site.json("restore", str(newer), "--force", check=False)
         assert answer["title"] == "backup newer"
         assert "the backup is from the later release 0.9.3" in answer["detail"]
-        assert f"release {version()} does not know its migration" in answer["detail"]
+        assert f"release {get_release_version()} does not know its migration" in answer["detail"]
         forced = site.json("restore", str(file), "--force")
         assert (Path(forced["set_aside"]) / "db" / "dms.sqlite3").exists()
         site.up()

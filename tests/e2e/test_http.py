@@ -8,8 +8,8 @@ import time
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope, compose
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO

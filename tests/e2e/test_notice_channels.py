@@ -8,7 +8,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.e2e.browser import Visitor
 from tests.support.receivers import Webhooks
 from tests.support.services import wait_for

@@ -14,7 +14,7 @@ import docker
 import psutil
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.testbed import release
 from tests.e2e.browser import chromium, log_in, visitor
 from tests.e2e.test_gpus import IMAGE, compare_statements, find_deployment, lend_machine

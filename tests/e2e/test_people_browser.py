@@ -16,7 +16,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 from websockets.typing import Origin
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.e2e.browser import Visitor, log_in, visitor
 from tests.support.services import wait_for
 from tests.support.site import Site

@@ -15,7 +15,7 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from capabilities.token.rules.tokens import Token, TokenList, issue
+from capabilities.token.rules.tokens import Token, TokenList, issue_token
 from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
 from tests.support.envelopes import Signer
 from tests.support.services import wait_for
@@ -192,7 +192,7 @@ def test_a_token_with_any_field_altered_is_refused_with_the_reason(sites):
     def said(**changes: Any) -> str:
         parent = Token.parse({"dms": given | changes})
         question = carol.envelope(HELLO)
-        token = issue(
+        token = issue_token(
             carol.key,
             action="invoke",
             subject=carol.did,

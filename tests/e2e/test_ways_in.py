@@ -110,7 +110,7 @@ def test_a_stranger_needs_a_capability_and_gets_along_with_one(site: Site, root:
     refused = stranger.invoke(stranger.envelope("/public/hello"))
     assert (refused["status"], refused["capability"]) == (403, "/public/hello")
     assert stranger.did in refused["detail"]
-    (granted,) = TokenList.of_document(
+    (granted,) = TokenList.from_document(
         site.json("cap", "grant", stranger.did, "/public", "--days", "1")
     ).tokens
     assert (granted.subject, tuple(granted.capabilities)) == (stranger.did, ("/public",))

@@ -12,7 +12,7 @@ from typing import Any
 import docker
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
 from tests.support.history import runs_on, twice
 from tests.support.services import wait_for

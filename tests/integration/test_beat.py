@@ -20,7 +20,7 @@ from django.db import OperationalError, connection
 from django.utils import timezone
 from redis import Redis
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import Node, PeriodicTask
 from node.periodic.lease import KEY, living_beat
 from node.wake import node_queue

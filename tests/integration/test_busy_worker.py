@@ -19,7 +19,7 @@ import pytest
 from docker import DockerClient
 from docker.errors import APIError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.e2e import working
 from tests.integration.docker_registry import relay
 from tests.support.hanging_registry import HangingRegistry, hanging_registry

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import traits, unless_podman
 from workers.executors.base import Cause, ExecutorError, State

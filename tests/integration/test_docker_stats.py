@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from docker import DockerClient
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
 from tests.support.relay import engine_relay
 from tests.support.services import wait_for

@@ -9,7 +9,7 @@ from django.utils import timezone
 from docker import DockerClient
 from docker.errors import ImageNotFound
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from node.image.services import image_delete_ask, image_pull_ask
 from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node, NodeEvent, Onboarding

@@ -14,8 +14,8 @@ import pytest
 from django.utils import timezone
 from docker import DockerClient
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import (

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch.processes.table import take_lock, write_json
 from tests.support.migrated import tables_give
@@ -118,7 +118,7 @@ def test_the_database_of_a_later_release_is_refused_before_anything_is_written(t
     ):
         done = run(*command)
         assert done.returncode == 1, done.stderr
-        for said in ("release 0.9.3", f"release {version()}", "volumes.0001_initial"):
+        for said in ("release 0.9.3", f"release {get_release_version()}", "volumes.0001_initial"):
             assert said in done.stderr, command
     assert run(sys.executable, "-c", ROWS).stdout == made.stdout
     assert (tmp_path / "db" / "migrated.json").read_text() == record

@@ -14,7 +14,7 @@ import pytest
 from django.test import Client
 from docker import DockerClient
 
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import explain
@@ -154,7 +154,7 @@ def in_order(
 def owner(site: Site) -> Client:
     """Return the browser of the person who deploys here."""
     person = user_create("alice")
-    site.owner = identity_for_user(person)
+    site.owner = ensure_user_identity(person)
     client = Client()
     client.force_login(person)
     return client

@@ -19,7 +19,7 @@ from django.utils import timezone
 from docker import DockerClient
 from docker.models.containers import Container
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.change.services import change_apply, change_of

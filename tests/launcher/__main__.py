@@ -29,7 +29,7 @@ def main(database: str, engine: str | None, long: bool, arguments: tuple[str, ..
     except SetUpFault as fault:
         sys.exit(str(fault))
     except Refusal as refusal:
-        sys.exit(refusal.told)
+        sys.exit(refusal.detail_with_hint)
 
 
 if __name__ == "__main__":

@@ -40,16 +40,16 @@ def begin(name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Ma
     already, and on PostgreSQL, whose sequences would not know the numbers that are written back.
     """
     actor.stop()
-    selectors.forget()
+    selectors.clear_context_cache()
     kept = _kept.get(name)
     if kept is not None and not _rows(kept.filled):
-        custody.keep(kept.key)
+        custody.cache_node_key(kept.key)
         with transaction.atomic(), connection.cursor() as cursor:
             for statement in kept.statements:
                 cursor.execute(statement)
         return kept.key, pickle.loads(kept.made)
     key = PrivateKey.generate()
-    custody.keep(key)
+    custody.cache_node_key(key)
     if kept is not None or connection.vendor != "sqlite":
         return key, make(key)
     before = _filled()

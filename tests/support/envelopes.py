@@ -31,7 +31,9 @@ class Signer:
     def of_node(cls, site: Site) -> Signer:
         """Return who signs with the node's own key, a root."""
         passphrase = (site.home / "secrets" / "passphrase").read_text().strip()
-        return cls(site, keystore.unseal(keystore.read(site.home / "key" / "dms.json"), passphrase))
+        return cls(
+            site, keystore.unseal_key(keystore.read_keystore(site.home / "key" / "dms.json"), passphrase)
+        )
 
     @property
     def did(self) -> str:

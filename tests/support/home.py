@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.garbage_collection import settled
+from capabilities.config.garbage_collection import freeze_loaded_objects
 from capabilities.rules.product import ROOT
 from dmsweb.launch.assets import assets_try
 from tests.launcher.pytest_run import DATABASE_VARIABLE, ROOT_VARIABLE
@@ -101,7 +101,7 @@ def pytest_load_initial_conftests() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop() -> None:
     """Exclude the code and the tests from garbage collection, and switch it on."""
-    settled()
+    freeze_loaded_objects()
     gc.enable()
 
 

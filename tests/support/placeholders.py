@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.spec.ensemble.problems import Report
 from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import pytest
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from devtools.references.variables import GROUPS
 from dmsweb.cli.common.command_line import WithCommand
 from dmsweb.cli.help.table import ALIASES

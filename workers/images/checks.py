@@ -11,7 +11,7 @@ from django.conf import settings
 from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import architecture_of
 from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.model import AllocationType
@@ -296,7 +296,7 @@ def full_for(node: Node, owner_id: int | None, least_bytes: int) -> str:
     try:
         demand_image_room(node, owner_id, least_bytes)
     except Refusal as refusal:
-        return refusal.told
+        return refusal.detail_with_hint
     free = free_now(node, {})
     if free is None or least_bytes <= free[0].free.disk_bytes:
         return ""

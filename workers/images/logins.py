@@ -25,7 +25,7 @@ from docker.auth import (
 from docker.errors import DockerException
 from docker.utils.config import find_config_file
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 
 NOT_FOUND: Final = "credentials not found"

@@ -17,7 +17,7 @@ from docker.auth import resolve_repository_name
 from docker.errors import DockerException
 from docker.utils import parse_repository_tag
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image

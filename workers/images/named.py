@@ -40,4 +40,4 @@ def fetch(node: Node, row: VmImage) -> None:
         )
         rows.update(state=VmImage.State.HERE, progress="", size_bytes=place.stat().st_size)
     except Refusal as refusal:
-        rows.update(state=VmImage.State.FAILED, progress=refusal.told[:500])
+        rows.update(state=VmImage.State.FAILED, progress=refusal.detail_with_hint[:500])

@@ -8,7 +8,7 @@ from typing import Final
 
 from docker.errors import NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import ARCHITECTURES, architecture_of
 from deployments.storage.image.rules import OWN

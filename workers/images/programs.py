@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 from docker.errors import ImageNotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.workers.locks import locked
 from workers.executors.docker.engine import Engine
 from workers.images import base

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from docker.utils import parse_repository_tag
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import FETCH
 from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError

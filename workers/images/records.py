@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import Ran
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image

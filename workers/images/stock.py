@@ -14,7 +14,7 @@ from typing import Any
 import requests
 from docker.errors import APIError, DockerException, NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.image.rules import Layer
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words

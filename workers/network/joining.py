@@ -17,7 +17,7 @@ from typing import Final
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.firewall.selectors import egress_of
 from deployments.access.subnet.rules.wire import Plan, Report, Way
 from deployments.access.subnet.services import reported

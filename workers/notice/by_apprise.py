@@ -15,7 +15,7 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.notice.rules.letters import Answer, Letter, Target
 from node.workers.stopping import pause
 from workers.notice import program

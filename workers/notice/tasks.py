@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import Channel
 from node.notice.deliveries import channels_due, deliver_next, notices_route
 from node.notice.services import SWEEP

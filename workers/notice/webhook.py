@@ -15,7 +15,7 @@ from urllib.parse import unquote, urlsplit
 import httpcore
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.notice.rules.letters import Answer, Letter, Target, signed_headers
 from node.workers.stopping import cut_when_stopping, leave_if_stopping
@@ -57,7 +57,7 @@ def send_webhook(target: Target, letter: Letter) -> Answer:
         ):
             return _answer(answer.status, header(answer, "retry-after"))
     except Refusal as refusal:
-        return Answer(False, refusal.told)
+        return Answer(False, refusal.detail_with_hint)
     except httpcore.ConnectError as fault:
         leave_if_stopping()
         return Answer(False, f"no connection: {fault}")

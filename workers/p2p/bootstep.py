@@ -16,7 +16,7 @@ from celery import bootsteps
 from django.conf import settings
 from django.db import connections
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import Peer
 from node.peers.rules import hosting
 from node.wake import NETWORK

@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import RefusedThere, Unreachable
@@ -57,10 +57,10 @@ def failure(fault: Exception) -> dict[str, Any]:
     if isinstance(fault, RefusedThere):
         who = str(fault.members.get("by", ""))
         detail = fault.detail.removeprefix(f"{who} refuses: ")
-        return {"refused": {**fault.problem(), "detail": detail}, "who": who, "status": fault.status}
+        return {"refused": {**fault.to_problem(), "detail": detail}, "who": who, "status": fault.status}
     if isinstance(fault, Refusal):
-        return {"problem": fault.problem()}
-    return {"problem": Refusal("internal_error", f"{type(fault).__name__}: {fault}", status=500).problem()}
+        return {"problem": fault.to_problem()}
+    return {"problem": Refusal("internal_error", f"{type(fault).__name__}: {fault}", status=500).to_problem()}
 
 
 def raise_failure(head: Mapping[str, Any]) -> None:
@@ -70,7 +70,7 @@ def raise_failure(head: Mapping[str, Any]) -> None:
     if "refused" in head:
         raise RefusedThere(head["refused"], head["who"], signed=False, status=head["status"])
     if "problem" in head:
-        raise Refusal.of_problem(head["problem"])
+        raise Refusal.from_problem(head["problem"])
 
 
 class Control:

@@ -24,9 +24,9 @@ from django.conf import settings
 from django.db import close_old_connections
 from django.utils import timezone
 
+from capabilities.config.garbage_collection import pause_gc_while_loading
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.rules.garbage_collection import loading
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.models import NetworkHost
 from node.peers.services import host
@@ -173,6 +173,6 @@ def _interfaces() -> list[tuple[str, str]]:
 @cache
 def _host() -> Any:
     """Import and return the module that runs the host. Its library takes 85 MB, so no other process imports it."""
-    with loading():
+    with pause_gc_while_loading():
         from workers.p2p.loop import main
     return main

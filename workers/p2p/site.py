@@ -11,8 +11,8 @@ from typing import ParamSpec, TypeVar
 
 from django.db import close_old_connections
 
-from capabilities.key.rules.keys import KeyFault
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import receive
 from node.actors.patience import Patience
@@ -88,10 +88,10 @@ class SiteCalls:
         try:
             reply = receive(data, remote_addr=where, patience=self._patience)
         except Refusal as refusal:
-            return Said(problem=refusal.problem())
+            return Said(problem=refusal.to_problem())
         except Exception:
             logger.exception("a message of %s", peer_id)
-            return Said(problem=INTERNAL.problem())
+            return Said(problem=INTERNAL.to_problem())
         return Said(answer=reply.to_json()) if reply else Said()
 
     @from_a_thread
@@ -129,7 +129,7 @@ class SiteCalls:
         """Say hello to a peer that has just connected; return whether it has answered."""
         try:
             return network.greet(peer_id)
-        except (Refusal, KeyFault) as refusal:
+        except (Refusal, InvalidKeyError) as refusal:
             logger.info("%s is connected, but: %s", peer_id, refusal.detail)
         except Exception:
             logger.exception("a hello to %s", peer_id)

@@ -10,7 +10,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, pci_name
 from node.machine.rules.hardware import GpuUse
 from workers.probes import gpu_nvidia

@@ -13,7 +13,7 @@ from typing import Any
 
 import psutil
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.usage import GpuPortion
 from node.machine.rules.gpu_state import compute_desktop_bytes
 from node.machine.rules.gpus import Gpu

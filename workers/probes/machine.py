@@ -12,8 +12,8 @@ from typing import Any
 
 import psutil
 
-from capabilities.rules.full_disk import engine_root
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import find_engine_root
 from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, HardwareFacts, Usage, UsageDocument
 from node.outside import Interface
@@ -50,7 +50,7 @@ class MachineProbe:
             notes.append(f"a cgroup limits memory to {memory} of {total} bytes")
         if cores < (psutil.cpu_count() or 1) * 100:
             notes.append(f"limits allow the node {cores / 100:g} of {psutil.cpu_count()} cores")
-        root = engine_root(self.work.parent)
+        root = find_engine_root(self.work.parent)
         if root and root.stat().st_dev != self._place().stat().st_dev:
             notes.append(
                 f"containers and images are on the disk of {root}, volumes on that of {self.work}: "
@@ -115,7 +115,7 @@ class MachineProbe:
     def _disk(self) -> Any:
         """Return the use of the disk that counts."""
         places = [self._place()]
-        if root := engine_root(self.work.parent):
+        if root := find_engine_root(self.work.parent):
             places.append(root)
         return min((psutil.disk_usage(str(place)) for place in places), key=lambda disk: disk.free)
 

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import psutil
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.outside import OUTSIDE
 from workers.executors.base import ExecutorError
 from workers.probes.network import own_address, port_busy

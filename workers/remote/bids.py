@@ -19,7 +19,7 @@ from dataclasses import replace
 from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest
 from deployments.placement.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen

@@ -8,7 +8,7 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.models import Job

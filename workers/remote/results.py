@@ -18,9 +18,9 @@ from typing import Any, Protocol
 
 from django.utils import timezone
 
-from capabilities.paging import under
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.paging import prefix_related_fields
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from deployments.models import DOCUMENTS, Allocation, Part
 from deployments.models.allocation import END_KNOWN_AT
@@ -207,7 +207,7 @@ def fetch_if_due(allocation_id: str) -> None:
         return
     site = site_of(row)
     try:
-        demand_room()
+        require_free_disk()
         _fetch(row, OfSite(row, site) if site else OfNode(row))
     except (Refusal, OSError, ValueError, TypeError) as fault:  # the last two for a senseless answer
         logger.info("the results of %s: %s", row.pk, fault)
@@ -235,7 +235,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:
         for data in source.read(found, file.tell()):
-            demand_room()
+            require_free_disk()
             file.write(data)
         size = file.tell()
     if size != found.size:
@@ -304,6 +304,8 @@ def due(now: datetime) -> list[str]:
         .exclude(node=local_node())
     )
     rows = (
-        rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS)).order_by("ended_at")
+        rows.select_related("deployment", "node")
+        .defer(*prefix_related_fields("deployment", DOCUMENTS))
+        .order_by("ended_at")
     )
     return list(itertools.islice((row.pk for row in rows.iterator() if comes(row, now)), DUE_MAX))

@@ -7,7 +7,7 @@ from typing import Final
 from django.utils import timezone
 from pydantic import ValidationError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer
 from deployments.remote.services.routing import route_to_site

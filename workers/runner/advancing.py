@@ -10,7 +10,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance, deployments_advance
 from deployments.services.batches import together_or_apart
 from deployments.services.stop import ADVANCE

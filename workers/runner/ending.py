@@ -10,7 +10,7 @@ from typing import Final
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
 from deployments.lifecycle.allocation.services.assignments import to_be_killed
 from deployments.models import Allocation

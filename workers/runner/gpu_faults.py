@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.rules.assignments import Ending
 from deployments.models import Allocation

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Final, TypedDict
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
 from deployments.models import Allocation
 from node.workers.stopping import leave_if_stopping

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.services.names import (
     WITH_NAMES,
     changing,

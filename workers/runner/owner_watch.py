@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.remote.lending.services import reclaim_gpus
 from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.gpus import Gpu

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules import readiness
 from deployments.lifecycle.allocation.services.uptime import allocations_up, not_up, settling
 from deployments.models import Allocation, Deployment

@@ -105,7 +105,7 @@ def reconcile_node(assignments: Sequence[Assignment], node: NodeState, now: date
         due_at = max(due_at, node.paused.get((action.verb, action.subject), due_at))
         if due_at > now:
             later.append(due_at)
-        elif (lane := lanes[LANES[action.verb]]).has_room(action.holder, node.limits[LANES[action.verb]]):
+        elif (lane := lanes[LANES[action.verb]]).has_capacity(action.holder, node.limits[LANES[action.verb]]):
             lane.add(action.holder)
             busy.add(action.subject)
             begin.append(action)

@@ -12,7 +12,7 @@ from typing import TypeVar
 from django.db import Error as DatabaseFault
 from django.utils import timezone
 
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from deployments.access.subnet.services import links_awaited
 from deployments.lifecycle.allocation.rules.assignments import Ending, Receipt, Report, Started
 from deployments.lifecycle.allocation.services.recovery import noted_as_running_before, upcoming
@@ -146,7 +146,7 @@ def _tried(job: Job, work: Callable[[Job], Result]) -> Generator[Report, Receipt
     except Exception as fault:
         # Another try would fail in the same way, until the deadline hides the reason.
         logger.exception("starting %s", job.allocation.pk)
-        full = disk_full(fault)
+        full = find_disk_full_refusal(fault)
         unknown = "the node could not prepare the allocation; that is no fault of the ensemble, and its log says why"
         error = ExecutorError(Cause.START_FAILED, full.detail if full else unknown)
     detail = covers_of(job.allocation).masked(error.detail)

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.apply import CLEAN_UP
 from deployments.lifecycle.allocation.rules.assignments import Assignment, Ended, Progress, Receipt
 from deployments.lifecycle.allocation.services.assignments import assignments_on

@@ -23,7 +23,7 @@ from django.db import close_old_connections, connections
 from django.utils import timezone
 from redis import RedisError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.broker import broker
 from node.models import Node
 from node.periodic.lease import Lease

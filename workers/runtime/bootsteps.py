@@ -17,7 +17,7 @@ from django.conf import settings
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.logger import services as logger_settings
 from node.models import Node
 from node.wake import EXECUTOR

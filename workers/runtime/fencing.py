@@ -25,7 +25,7 @@ from pathlib import Path
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.hosts.rules.lease import now_s
 from workers.executors.base import Cause, Executor, ExecutorError, Runtime, State
 from workers.executors.registry import executors

@@ -18,9 +18,9 @@ from django.db import Error as DatabaseFault
 from django.db import close_old_connections
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import same
+from capabilities.rules.version import is_same_version
 from deployments.lifecycle.nodes.services import loss
 from deployments.lifecycle.nodes.services.loss import node_beat
 from node.hosts.rules.lease import now_s
@@ -43,7 +43,7 @@ def other_release(node: Node) -> str:
     """Return the reason to stop when the site runs another release than this machine, else an empty text."""
     own = os.environ.get(RELEASE_VARIABLE, "")
     theirs = host_node().release if on_worker_node() else own
-    if same(own, theirs):
+    if is_same_version(own, theirs):
         return ""
     return f"the site runs release {theirs or 'unknown'}, this machine has {own or 'unknown'}"
 

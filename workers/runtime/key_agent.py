@@ -15,16 +15,16 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import agent
-from capabilities.key.rules.keys import KeyFault, PrivateKey
-from capabilities.rules.numbers import NUMBERS
+from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
 
 logger = logging.getLogger(__name__)
 _CREDENTIALS = struct.Struct("3i")  # pid, uid, gid
 
 
 class KeyHolder:
-    """Holds keys by their names (`agent.name_of`).
+    """Holds keys by their names (`agent.compute_agent_key_name`).
 
     The keys in `own` stay as long as the process runs. Lent keys stay until a command locks them.
     """
@@ -66,7 +66,7 @@ class KeyHolder:
     def _take(self, name: bytes, marshalled: bytes) -> bytes:
         try:
             self._lent[name] = PrivateKey.unmarshal(marshalled)
-        except KeyFault:
+        except InvalidKeyError:
             return b""
         while len(self._lent) > NUMBERS.held_keys_max:
             del self._lent[next(iter(self._lent))]

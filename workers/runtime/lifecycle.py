@@ -11,7 +11,7 @@ from django.db import close_old_connections, connection
 
 from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.conversation import part_claims_drop
 from node.hosts.rules.lease import now_s
@@ -61,7 +61,7 @@ def _check_health(node: Node) -> None:
 
 
 def _node_of_key() -> Node:
-    did = did_of(custody.own_key().public)
+    did = encode_did_key(custody.load_own_key().public)
     node = Node.objects.select_related("identity").filter(identity__did=did).first()
     if node is None:
         raise Refusal(
@@ -99,7 +99,9 @@ def _hold_keys() -> None:
     If it does not start, the commands unlock the keystore themselves.
     """
     try:
-        name = agent.name_of(keystore.read(custody.key_path()), custody.passphrase())
+        name = agent.compute_agent_key_name(
+            keystore.read_keystore(custody.get_keystore_path()), custody.read_keystore_passphrase()
+        )
         KeyHolder({name: custody.node_key()}).start(settings.DMS_HOME.socket(agent.SOCKET))
     except (OSError, Refusal) as fault:
         logger.warning("the key agent did not start: %s", fault)

@@ -23,7 +23,7 @@ from django.db import Error as DatabaseFault
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import PeriodicTask
 from node.wake import node_of, node_queue, send
 from node.workers.delay import next_due

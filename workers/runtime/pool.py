@@ -18,8 +18,8 @@ from celery import current_task
 from celery.signals import celeryd_after_setup, task_postrun
 from django.db.models import Model, QuerySet
 
-from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.supplies import Holder, Holdings, part
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.supplies import Holder, Holdings, compute_holder_limit
 from node.wake import send
 from workers.runtime.alone import sent_by_beat
 
@@ -139,19 +139,19 @@ class Pool:
     def used(self, kind: Lane) -> int:
         """Return how many calls of a kind run."""
         with self._lock:
-            return self._held[kind].of(())
+            return self._held[kind].count_held(())
 
     def _fits(self, call: Call) -> bool:
         held = self._held[call.lane]
-        others = len(self._running) - held.of(())
+        others = len(self._running) - held.count_held(())
         size = self.size if call.lane.urgent else self.size - SPARE_THREADS
-        room = part(size, others)
+        room = compute_holder_limit(size, others)
         if call.holder and not call.lane.urgent:
             # Two holders cannot share one thread: the hanging pull of one would stop the starts of all.
             room = max(room, min(2, size - others))
         limit = min(call.lane.limit, room)
         # Even the smallest pool runs one call at a time.
-        return not self._running or (call.key not in self._running and held.has_room(call.holder, limit))
+        return not self._running or (call.key not in self._running and held.has_capacity(call.holder, limit))
 
     def _add(self, call: Call) -> None:
         self._running.add(call.key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, TypedDict
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 # Beat sends an entry with this queue once to each living node.
 EACH_NODE: Final = "executor.*"

@@ -18,7 +18,7 @@ import celery
 from celery import bootsteps
 from celery.signals import worker_ready, worker_shutting_down
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
 
 logger = logging.getLogger(__name__)

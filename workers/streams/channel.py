@@ -20,7 +20,7 @@ import redis.asyncio
 from django.conf import settings
 from redis import Redis, RedisError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.broker import broker
 from node.workers.stopping import leave_if_stopping, pause
 

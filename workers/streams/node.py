@@ -17,7 +17,7 @@ from celery import current_app
 from django.utils import timezone
 from kombu.exceptions import OperationalError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.models import Node
@@ -110,7 +110,7 @@ def _answer(
                 continue
             match json.loads(message):
                 case {"error": problem}:
-                    raise Refusal.of_problem(problem)
+                    raise Refusal.from_problem(problem)
                 case {"done": True}:
                     return
                 case {"notice": text} if tell:

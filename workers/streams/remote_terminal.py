@@ -16,7 +16,7 @@ from typing import Protocol
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.outside import Command, Unopened
@@ -155,7 +155,7 @@ class RemoteTerminal:
             raise Unopened(code, f"{unopened}: {str(fault) or 'no answer'}") from None
         if "started" not in document:
             self.close()
-            raise Unopened.of(Refusal.of_problem(document.get("error"), "exec_failed", unopened))
+            raise Unopened.of(Refusal.from_problem(document.get("error"), "exec_failed", unopened))
         self._window = max(1, int(document["started"].get("window") or self._window))
         # With it, the node ends the command if this process dies.
         self.handle = str(document["started"].get("handle", ""))[:160]
@@ -189,7 +189,7 @@ class RemoteTerminal:
             self._end("")
         elif "error" in document:
             self._silent = True
-            self._end(Refusal.of_problem(document["error"], detail=f"{self._where} ended it").detail)
+            self._end(Refusal.from_problem(document["error"], detail=f"{self._where} ended it").detail)
         return None
 
     def _await_room(self) -> None:

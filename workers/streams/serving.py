@@ -12,7 +12,7 @@ from dataclasses import asdict
 from functools import cache, partial
 from typing import Final, assert_never
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, pack
 from deployments.models import Allocation
@@ -58,7 +58,7 @@ def serve(name: str, question: questions.Question) -> None:
                         channel.send(data)
                     channel.say(done=True)
         except Refusal as refusal:
-            channel.say(error=refusal.problem())
+            channel.say(error=refusal.to_problem())
 
 
 def _answer(channel: Channel, question: questions.OneWay) -> Iterable[bytes]:
@@ -188,7 +188,7 @@ async def _carry_port(carrier: AsyncChannel, question: questions.Port) -> None:
             question.allocation, question.port, lambda: service, question.host
         )
     except Unopened as fault:
-        await carrier.send(json.dumps({"error": fault.problem()}))
+        await carrier.send(json.dumps({"error": fault.to_problem()}))
         await carrier.close()
         return
     await carrier.send(json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))

@@ -7,7 +7,7 @@ from typing import Final
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.ssh_logins import forget_ended_ssh_logins
 from deployments.entry.checks import is_ssh_login_revoked

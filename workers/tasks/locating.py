@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.capability.rules.location import Observation, agreed
 from node.capability.services import observed_set

@@ -9,11 +9,11 @@ from celery import shared_task
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.audit.services import seal_next
-from capabilities.retention import sweep
+from capabilities.audit.services import seal_pending_entries
+from capabilities.retention import apply_retention_rules
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.token.services import warn
+from capabilities.token.services import claim_expiry_warnings
 from deployments.access.subnet.clients.services import clients_review
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
@@ -76,7 +76,7 @@ def nodes() -> None:
 @alone
 def seal_audit() -> None:
     """Seal the entries that were written to the audit log since the last seal."""
-    seal_next()
+    seal_pending_entries()
 
 
 @shared_task
@@ -84,7 +84,7 @@ def seal_audit() -> None:
 def grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
-    for row in warn():
+    for row in claim_expiry_warnings():
         text = f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; renew it with {DMS} cap renew {row.pk}"
         hardware.node_event(node, "grant", text, token=row.pk)
     alarms.grants_tell(timezone.now())
@@ -141,7 +141,7 @@ def clients() -> None:
 @alone
 def retention() -> None:
     """Delete the expired rows of every table."""
-    sweep(timezone.now())
+    apply_retention_rules(timezone.now())
 
 
 @shared_task

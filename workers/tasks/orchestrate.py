@@ -7,7 +7,7 @@ from uuid import UUID
 from celery import shared_task
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.freed_resources import freed_elsewhere, resources_freed
 from deployments.lifecycle.array.feeding import array_feed
 from deployments.lifecycle.chain.releasing import waiter_follow

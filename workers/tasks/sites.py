@@ -7,8 +7,8 @@ import logging
 from celery import shared_task
 from django.utils import timezone
 
-from capabilities.key.rules.did import key_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.engine import due
 from deployments.engine.advance import deployment_advance
@@ -74,7 +74,7 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
     try:
         peer = Peer.objects.filter(did=did, blocked_at=None).first()
         if peer is None:
-            connections.connect(f"/p2p/{key_of(did).peer_id()}")
+            connections.connect(f"/p2p/{decode_did_key(did).peer_id()}")
             peer = Peer.objects.get(did=did)
         message = BidsMessage(ensemble_id=ensemble_id, nonce=nonce, bids=bids)
         ask(of_peer(peer), BID, message.wire(), timeout_s=NUMBERS.bid_window_s, rounds=2)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.logger.rules.context import about
 from node.selectors import local_ids
 from node.wake import node_queue

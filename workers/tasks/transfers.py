@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.storage.backup.services import SAVE

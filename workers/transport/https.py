@@ -19,7 +19,7 @@ from typing import Any
 
 import httpx
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.peers.rules.addresses import PIN_MARK, address_check
 from node.peers.rules.delivery import Carried, RefusedThere, Step, Unreachable, step_of, unknown_name
 from node.workers.stopping import cut_when_stopping

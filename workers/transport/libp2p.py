@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PublicKey
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import PIN_MARK
@@ -40,7 +40,9 @@ class Libp2p:
         """Connect, and return the handle that follows from the peer id: the peer has proved that it has this key."""
         address = multiaddr_check(address.partition(PIN_MARK)[0], peer=True)
         self.control.ask({"ask": "connect", "address": address, "timeout_s": timeout_s}, timeout_s=timeout_s)
-        return json.dumps(Handle.of_did(did_of(PublicKey.from_peer_id(peer_of(address)))).document()).encode()
+        return json.dumps(
+            Handle.of_did(encode_did_key(PublicKey.from_peer_id(peer_of(address)))).document()
+        ).encode()
 
     def publish(self, topic: str, envelope: bytes, timeout_s: float) -> None:
         """Publish a broadcast on a topic."""

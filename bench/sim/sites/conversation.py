@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from bench.sim.sites.provider import EXPIRED, NOT_FOUND, NOT_KEPT, Heard, Report, Request, accept
 from bench.sim.sites.world import BEGIN, Alarm, Site, seconds
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.subjects import Instance, Part
 from deployments.remote.rules.believing import Known, believed
 from deployments.remote.rules.leases import Lease, Leased

@@ -9,7 +9,7 @@ from typing import Any
 
 from bench.sim.sites.worker import Worker
 from bench.sim.sites.world import Alarm, Site, World
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.effects import after
 from deployments.engine.facts import Bidding, Facts, Waiting
 from deployments.engine.plan import Action, Plan, WriteOff

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bench.sim.sites.world import Node, Site, World
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.rules.failures import Cause
 
 

@@ -13,7 +13,7 @@ from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.provider import keeps_bids
 from bench.sim.sites.volume import Volume
 from bench.sim.sites.world import Node, Site, World, seconds
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine import facts
 from deployments.engine.effects import with_wish
 from deployments.engine.facts import Bidding, Facts, Open, Unplaced, Waiting

@@ -13,7 +13,7 @@ from typing import Any
 
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Alarm, Site, World, seconds
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine import subjects
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver

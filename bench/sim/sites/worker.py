@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from bench.sim.sites.world import Flaw, Node, seconds
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import UNWANTED, AllocationStatus, Desired, HealthState

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from bench.sim.links import WORLD
 from bench.sim.loop import Loop
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.plan import Plan
 from deployments.engine.subjects import Instance, Machine
 

@@ -6,13 +6,20 @@ from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from capabilities.key.rules.did import check
-from capabilities.rules.gojson import members
+from capabilities.key.rules.did import validate_did
+from capabilities.rules.gojson import read_json_fields
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.chains import ChainCache, subsumes, verify, withdrawn
-from capabilities.token.rules.token_format import Token, TokenFault, TokenList, bad, did_document, did_parse
+from capabilities.token.rules.chains import ChainCache, describe_withdrawal, subsumes, verify_token
+from capabilities.token.rules.token_format import (
+    Token,
+    TokenError,
+    TokenList,
+    build_bad_token_error,
+    build_did_object,
+    parse_did_object,
+)
 
-_SAVED = frozenset({"did", "roots", "require", "provide", "revoke"})
+_CONTEXT_FILE_FIELDS = frozenset({"did", "roots", "require", "provide", "revoke"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +31,7 @@ class Anchors:
     provide: tuple[Token, ...] = ()
     revoked: Mapping[str, str | Token] = field(default_factory=dict)
 
-    def added(
+    def with_added(
         self,
         roots: tuple[str, ...],
         require: tuple[Token, ...],
@@ -32,42 +39,42 @@ class Anchors:
         revoke: tuple[Token, ...],
         now_ns: int,
         cache: ChainCache,
-        known: Mapping[str, str | Token] | None = None,
+        other_revocations: Mapping[str, str | Token] | None = None,
     ) -> Anchors:
-        """Return these anchors with the new ones, without those that are no longer valid. Raises TokenFault.
+        """Return these anchors with the new ones, without those that are no longer valid. Raises TokenError.
 
-        `known` holds revocations besides those of these anchors.
+        `other_revocations` holds revocations besides those of these anchors.
         """
         for did in roots:
-            if not check(did):
-                raise TokenFault("bad_token", "an empty DID cannot be a root", check="root")
+            if not validate_did(did):
+                raise TokenError("bad_token", "an empty DID cannot be a root", check="root")
         for token in revoke:
             if token.action != "revoke":
-                raise TokenFault(
+                raise TokenError(
                     "bad_token", f"verify token: {token.key} is a {token.action} token, not a revocation"
                 )
-            _verified(token, now_ns, (), cache)
+            _verify_anchor(token, now_ns, (), cache)
         revoked = {**self.revoked, **{token.key: token for token in revoke}}
-        beyond = {**(known or {}), **revoked}
+        all_revoked = {**(other_revocations or {}), **revoked}
         for token in (*require, *provide):
             if token.action != "delegate":
-                raise TokenFault(
+                raise TokenError(
                     "bad_token",
                     f"verify token: an anchor must be a delegate token, and {token.key} is a {token.action} token",
                 )
-            _verified(token, now_ns, beyond, cache)
+            _verify_anchor(token, now_ns, all_revoked, cache)
 
-        def good(tokens: tuple[Token, ...]) -> tuple[Token, ...]:
-            return tuple(token for token in tokens if _verifies(token, now_ns, beyond, cache))
+        def keep_valid(tokens: tuple[Token, ...]) -> tuple[Token, ...]:
+            return tuple(token for token in tokens if _is_valid_anchor(token, now_ns, all_revoked, cache))
 
         return Anchors(
             self.roots | set(roots),
-            good(_merged(self.require, require)),
-            good(_merged(self.provide, provide)),
+            keep_valid(_merge_tokens(self.require, require)),
+            keep_valid(_merge_tokens(self.provide, provide)),
             revoked,
         )
 
-    def removed(
+    def with_removed(
         self,
         roots: tuple[str, ...],
         require: tuple[Token, ...],
@@ -78,17 +85,17 @@ class Anchors:
         keys = {entry if isinstance(entry, str) else entry.key for entry in revoke}
         return Anchors(
             self.roots - set(roots),
-            _without(self.require, require),
-            _without(self.provide, provide),
+            _exclude_tokens(self.require, require),
+            _exclude_tokens(self.provide, provide),
             {key: entry for key, entry in self.revoked.items() if key not in keys},
         )
 
-    def unexpired(self, now_ns: int) -> Anchors:
+    def without_expired(self, now_ns: int) -> Anchors:
         """Return these anchors without the tokens that have expired."""
         return Anchors(
             self.roots,
-            tuple(token for token in self.require if _lasts(token, now_ns)),
-            tuple(token for token in self.provide if _lasts(token, now_ns)),
+            tuple(token for token in self.require if _is_unexpired(token, now_ns)),
+            tuple(token for token in self.provide if _is_unexpired(token, now_ns)),
             {
                 key: entry
                 for key, entry in self.revoked.items()
@@ -99,8 +106,12 @@ class Anchors:
     def without_revoked(self, revoked: Container[str]) -> Anchors:
         """Return these anchors without those that have a revoked token in their chain: they give no rights."""
         require, provide = (
-            tuple(token for token in listed if not any(withdrawn(link, revoked) for link in token.links()))
-            for listed in (self.require, self.provide)
+            tuple(
+                token
+                for token in tokens
+                if not any(describe_withdrawal(link, revoked) for link in token.iter_chain())
+            )
+            for tokens in (self.require, self.provide)
         )
         return Anchors(self.roots, require, provide, self.revoked)
 
@@ -108,8 +119,8 @@ class Anchors:
         """Return the context as a `.cap` file stores it: without revocations of which only the key is known."""
         revocations = tuple(entry for entry in self.revoked.values() if isinstance(entry, Token))
         return {
-            "did": did_document(did),
-            "roots": [did_document(root) for root in sorted(self.roots)],
+            "did": build_did_object(did),
+            "roots": [build_did_object(root) for root in sorted(self.roots)],
             "require": TokenList(self.require).document(),
             "provide": TokenList(self.provide).document(),
             "revoke": TokenList(revocations).document(),
@@ -117,50 +128,50 @@ class Anchors:
 
 
 def parse_context(document: Any, now_ns: int) -> tuple[str, Anchors]:
-    """Return the DID and the unexpired anchors of a saved context. Raises TokenFault for a malformed one.
+    """Return the DID and the unexpired anchors of a saved context. Raises TokenError for a malformed one.
 
     Member names may be in upper or lower case, and lists may be missing, because older files differ in both.
     """
     try:
-        saved = members(document, _SAVED, "context")
+        saved = read_json_fields(document, _CONTEXT_FILE_FIELDS, "context")
         roots = saved.get("roots") or []
         if type(roots) is not list:
-            raise bad("roots is not a list")
-        did = did_parse(saved.get("did"), "did")
-        trusted = frozenset(filter(None, (did_parse(root, "roots") for root in roots)))
+            raise build_bad_token_error("roots is not a list")
+        did = parse_did_object(saved.get("did"), "did")
+        trusted = frozenset(filter(None, (parse_did_object(root, "roots") for root in roots)))
         lists = {
-            name: TokenList.of_document(saved.get(name)).tokens for name in ("require", "provide", "revoke")
+            name: TokenList.from_document(saved.get(name)).tokens for name in ("require", "provide", "revoke")
         }
-    except TokenFault:
+    except TokenError:
         raise
-    except Refusal as fault:
-        raise bad(fault.detail, fault.hint) from None
+    except Refusal as error:
+        raise build_bad_token_error(error.detail, error.hint) from None
     revoked: dict[str, str | Token] = {token.key: token for token in lists["revoke"]}
-    return did, Anchors(trusted, lists["require"], lists["provide"], revoked).unexpired(now_ns)
+    return did, Anchors(trusted, lists["require"], lists["provide"], revoked).without_expired(now_ns)
 
 
-def _lasts(token: Token, now_ns: int) -> bool:
-    return all(link.expires_ns >= now_ns for link in token.links())
+def _is_unexpired(token: Token, now_ns: int) -> bool:
+    return all(link.expires_ns >= now_ns for link in token.iter_chain())
 
 
-def _verified(token: Token, now_ns: int, revoked: Iterable[str], cache: ChainCache) -> None:
+def _verify_anchor(token: Token, now_ns: int, revoked: Iterable[str], cache: ChainCache) -> None:
     try:
-        verify(token, now_ns=now_ns, revoked=frozenset(revoked), cache=cache)
-    except TokenFault as fault:
-        raise TokenFault(
-            fault.code, f"verify token: {fault.detail}", check=fault.check, hint=fault.hint
+        verify_token(token, now_ns=now_ns, revoked=frozenset(revoked), cache=cache)
+    except TokenError as error:
+        raise TokenError(
+            error.code, f"verify token: {error.detail}", check=error.check, hint=error.hint
         ) from None
 
 
-def _verifies(token: Token, now_ns: int, revoked: Iterable[str], cache: ChainCache) -> bool:
+def _is_valid_anchor(token: Token, now_ns: int, revoked: Iterable[str], cache: ChainCache) -> bool:
     try:
-        _verified(token, now_ns, revoked, cache)
-    except TokenFault:
+        _verify_anchor(token, now_ns, revoked, cache)
+    except TokenError:
         return False
     return True
 
 
-def _merged(held: tuple[Token, ...], fresh: tuple[Token, ...]) -> tuple[Token, ...]:
+def _merge_tokens(held: tuple[Token, ...], fresh: tuple[Token, ...]) -> tuple[Token, ...]:
     """Return the tokens of both lists, without those that another one covers."""
     kept: list[Token] = []
     for token in (*held, *fresh):
@@ -170,6 +181,6 @@ def _merged(held: tuple[Token, ...], fresh: tuple[Token, ...]) -> tuple[Token, .
     return tuple(kept)
 
 
-def _without(held: tuple[Token, ...], gone: tuple[Token, ...]) -> tuple[Token, ...]:
-    keys = {token.key for token in gone}
-    return tuple(token for token in held if token.key not in keys)
+def _exclude_tokens(tokens: tuple[Token, ...], excluded: tuple[Token, ...]) -> tuple[Token, ...]:
+    keys = {token.key for token in excluded}
+    return tuple(token for token in tokens if token.key not in keys)

@@ -14,22 +14,22 @@ from typing import Any
 
 from capabilities.anchor.rules.anchors import Anchors
 from capabilities.anchor.rules.issuance import TokenIssuer
-from capabilities.rules.cache import Recent
+from capabilities.rules.cache import LruCache
 from capabilities.token.rules.chains import (
     ChainCache,
-    allow_action,
-    allow_broadcast,
-    allow_invocation,
-    anchored,
+    allows_broadcast,
+    allows_invocation,
+    anchor_accepts_token,
     covered,
+    has_issuer_in_chain,
     implies,
-    verify,
+    verify_token,
 )
-from capabilities.token.rules.token_format import Token, TokenFault, TokenList
+from capabilities.token.rules.token_format import Token, TokenError, TokenList
 
 # Both hold only facts that depend on a token's digest and never change, so all contexts of the process share them.
 KNOWN_CHAINS = ChainCache()
-_known_lists: Recent[bytes, tuple[Token, ...]] = Recent(512)
+_known_lists: LruCache[bytes, tuple[Token, ...]] = LruCache(512)
 
 # Anybody can sign tokens in their own name, so the store drops its oldest tokens instead of growing.
 SUBJECTS_MAX, TOKENS_PER_SUBJECT_MAX = 4096, 64
@@ -37,11 +37,11 @@ SUBJECTS_MAX, TOKENS_PER_SUBJECT_MAX = 4096, 64
 # How a reason describes a DID in `CapabilityContext.ended`.
 ENDED = "which this site has ended"
 
-Allows = Callable[[Token, str], bool]
+TokenPredicate = Callable[[Token, str], bool]
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class AccessDecision:
     """Whether something is allowed, the reason as a sentence, and the token that allows it, if any.
 
     `token_keys` are the keys of that token's whole chain, from the token itself to its root. `carried` are all valid
@@ -99,8 +99,8 @@ class CapabilityContext(TokenIssuer):
         revoke: Iterable[Token] = (),
         now_ns: int,
     ) -> None:
-        """Add all the anchors or none. Raises TokenFault at the first invalid token."""
-        self.anchors = self.anchors.added(
+        """Add all the anchors or none. Raises TokenError at the first invalid token."""
+        self.anchors = self.anchors.with_added(
             tuple(roots), tuple(require), tuple(provide), tuple(revoke), now_ns, self.cache
         )
 
@@ -113,11 +113,11 @@ class CapabilityContext(TokenIssuer):
         revoke: Iterable[Token | str] = (),
     ) -> None:
         """Remove anchors: roots by DID, tokens and revocations by key."""
-        self.anchors = self.anchors.removed(tuple(roots), tuple(require), tuple(provide), tuple(revoke))
+        self.anchors = self.anchors.with_removed(tuple(roots), tuple(require), tuple(provide), tuple(revoke))
 
     def list_roots(self, now_ns: int) -> Anchors:
         """Return the anchors that have not expired."""
-        return self.anchors.unexpired(now_ns)
+        return self.anchors.without_expired(now_ns)
 
     def trusts(self, token: Token) -> bool:
         """Return whether this DID or a root issued a link of `token`, or a require anchor accepts it."""
@@ -126,50 +126,50 @@ class CapabilityContext(TokenIssuer):
         return (
             self.did in issuers
             or not self.roots.isdisjoint(issuers)
-            or any(allow_action(anchor, token) for anchor in anchors.require)
+            or any(anchor_accepts_token(anchor, token) for anchor in anchors.require)
         )
 
     def consume(self, origin_did: str, blob: bytes, now_ns: int) -> tuple[Token, ...]:
         """Keep the valid tokens in `blob` whose chain has a link of the sender or of somebody whom this context trusts.
 
-        The others are skipped without an error. Raises TokenFault if the blob is too big or not a token list.
+        The others are skipped without an error. Raises TokenError if the blob is too big or not a token list.
         """
-        kept = self._accepted(origin_did, blob, now_ns)[0]
+        kept = self._select_accepted_tokens(origin_did, blob, now_ns)[0]
         with self._lock:
             for token in kept:
                 held = self._tokens.setdefault(token.subject, {})
                 held[token.key] = token
-                _bounded(held, TOKENS_PER_SUBJECT_MAX)
-                _bounded(self._tokens, SUBJECTS_MAX)
+                _evict_oldest(held, TOKENS_PER_SUBJECT_MAX)
+                _evict_oldest(self._tokens, SUBJECTS_MAX)
         return kept
 
     def require(
         self, subject_id: str, audience_id: str, capabilities: Iterable[str], now_ns: int
     ) -> tuple[str, ...]:
-        """Return the keys of the chain that lets `subject_id` invoke any of `capabilities`. Raises TokenFault."""
+        """Return the keys of the chain that lets `subject_id` invoke any of `capabilities`. Raises TokenError."""
         return self._require(
             subject_id,
             tuple(capabilities),
             now_ns,
-            lambda t, c: allow_invocation(t, subject_id, audience_id, c),
+            lambda t, c: allows_invocation(t, subject_id, audience_id, c),
         )
 
     def require_broadcast(
         self, subject_id: str, topic: str, capabilities: Iterable[str], now_ns: int
     ) -> tuple[str, ...]:
-        """Return the keys of the chain that lets `subject_id` broadcast any of `capabilities`. Raises TokenFault."""
+        """Return the keys of the chain that lets `subject_id` broadcast any of `capabilities`. Raises TokenError."""
         return self._require(
-            subject_id, tuple(capabilities), now_ns, lambda t, c: allow_broadcast(t, subject_id, topic, c)
+            subject_id, tuple(capabilities), now_ns, lambda t, c: allows_broadcast(t, subject_id, topic, c)
         )
 
     def discard(self, blob: bytes) -> None:
         """Drop the kept tokens that are in `blob`."""
         try:
-            listed = _parsed(blob, [])
-        except TokenFault:
+            tokens = _parse_tokens(blob, [])
+        except TokenError:
             return
         with self._lock:
-            for token in listed:
+            for token in tokens:
                 held = self._tokens.get(token.subject)
                 if held is not None and held.pop(token.key, None) is not None and not held:
                     del self._tokens[token.subject]
@@ -181,7 +181,7 @@ class CapabilityContext(TokenIssuer):
             self._tokens = {
                 subject: kept
                 for subject, held in self._tokens.items()
-                if (kept := {key: token for key, token in held.items() if self._counts(token, now_ns)})
+                if (kept := {key: token for key, token in held.items() if self._is_valid(token, now_ns)})
             }
             return before - sum(map(len, self._tokens.values()))
 
@@ -193,7 +193,7 @@ class CapabilityContext(TokenIssuer):
         capabilities: Iterable[str],
         blob: bytes,
         now_ns: int,
-    ) -> Decision:
+    ) -> AccessDecision:
         """Decide on a direct message by the tokens in it and those of earlier messages, without keeping any."""
         return self._admit(
             origin_did,
@@ -201,7 +201,7 @@ class CapabilityContext(TokenIssuer):
             tuple(capabilities),
             blob,
             now_ns,
-            lambda token, path: allow_invocation(token, subject_id, audience_id, path),
+            lambda token, path: allows_invocation(token, subject_id, audience_id, path),
         )
 
     def admit_broadcast(
@@ -212,7 +212,7 @@ class CapabilityContext(TokenIssuer):
         capabilities: Iterable[str],
         blob: bytes,
         now_ns: int,
-    ) -> Decision:
+    ) -> AccessDecision:
         """Decide on a broadcast, as `admit` does."""
         return self._admit(
             origin_did,
@@ -220,91 +220,95 @@ class CapabilityContext(TokenIssuer):
             tuple(capabilities),
             blob,
             now_ns,
-            lambda token, path: allow_broadcast(token, subject_id, topic, path),
+            lambda token, path: allows_broadcast(token, subject_id, topic, path),
         )
 
-    def _provided(self) -> tuple[Token, ...]:
+    def _list_provide_anchors(self) -> tuple[Token, ...]:
         return self.anchors.provide
 
-    def _consumed_for(self, subject: str) -> tuple[Token, ...]:
+    def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
         with self._lock:
             return tuple(self._tokens.get(subject, {}).values())
 
-    def _counts(self, token: Token, now_ns: int) -> bool:
-        return self.flaw(token, now_ns) is None
+    def _is_valid(self, token: Token, now_ns: int) -> bool:
+        return self.find_token_error(token, now_ns) is None
 
-    def _usable(
-        self, subject: str, capabilities: tuple[str, ...], now_ns: int, allows: Allows
+    def _iter_usable_tokens(
+        self, subject: str, capabilities: tuple[str, ...], now_ns: int, allows: TokenPredicate
     ) -> Iterator[Token]:
         """Yield the kept tokens of `subject` without invalid ones. Do not verify those that cover no capability."""
-        for token in self._consumed_for(subject):
-            if not any(allows(token, path) for path in capabilities) or self._counts(token, now_ns):
+        for token in self._list_consumed_tokens(subject):
+            if not any(allows(token, path) for path in capabilities) or self._is_valid(token, now_ns):
                 yield token
 
-    def flaw(self, token: Token, now_ns: int) -> TokenFault | None:
+    def find_token_error(self, token: Token, now_ns: int) -> TokenError | None:
         """Return why `token` is invalid here, whoever issued it; None if it is valid."""
         if self.ended:
-            for link in token.links():
-                gone = next((did for did in (link.subject, link.issuer) if did in self.ended), "")
-                if gone:
-                    return TokenFault("not_authorized", f"the token rests on {gone}, {ENDED}", check="ended")
+            for link in token.iter_chain():
+                ended_did = next((did for did in (link.subject, link.issuer) if did in self.ended), "")
+                if ended_did:
+                    return TokenError(
+                        "not_authorized", f"the token rests on {ended_did}, {ENDED}", check="ended"
+                    )
         try:
-            verify(token, now_ns=now_ns, revoked=self.anchors.revoked, cache=self.cache)
-        except TokenFault as fault:
-            return fault
+            verify_token(token, now_ns=now_ns, revoked=self.anchors.revoked, cache=self.cache)
+        except TokenError as error:
+            return error
         return None
 
-    def _accepted(self, origin_did: str, blob: bytes, now_ns: int) -> tuple[tuple[Token, ...], list[str]]:
+    def _select_accepted_tokens(
+        self, origin_did: str, blob: bytes, now_ns: int
+    ) -> tuple[tuple[Token, ...], list[str]]:
         """Return the tokens in `blob` that this context accepts, and the fault of each other token."""
         if not blob:
             return (), []
-        flaws: list[str] = []
+        problems: list[str] = []
         digest = hashlib.sha256(blob).digest()
-        listed = _known_lists.get(digest)
-        fresh = listed is None
-        if listed is None:
-            listed = _parsed(blob, flaws)
-        kept = []
-        for token in listed:
-            if not (anchored(token, origin_did) or self.trusts(token)):
-                flaws.append(f"this node trusts no issuer in the chain from {token.issuer}")
-            elif (flaw := self.flaw(token, now_ns)) is not None:
-                flaws.append(flaw.detail)
+        tokens = _known_lists.get(digest)
+        is_uncached = tokens is None
+        if tokens is None:
+            tokens = _parse_tokens(blob, problems)
+        accepted = []
+        for token in tokens:
+            if not (has_issuer_in_chain(token, origin_did) or self.trusts(token)):
+                problems.append(f"this node trusts no issuer in the chain from {token.issuer}")
+            elif (error := self.find_token_error(token, now_ns)) is not None:
+                problems.append(error.detail)
             else:
-                kept.append(token)
-        if fresh and kept and not flaws:
-            _known_lists.put(digest, listed)
-        return tuple(kept), flaws
+                accepted.append(token)
+        if is_uncached and accepted and not problems:
+            _known_lists.put(digest, tokens)
+        return tuple(accepted), problems
 
-    def _search(
-        self, tokens: Iterable[Token], capabilities: tuple[str, ...], allows: Allows
+    def _find_granting_token(
+        self, tokens: Iterable[Token], capabilities: tuple[str, ...], allows: TokenPredicate
     ) -> tuple[Token | None, list[str]]:
-        flaws: list[str] = []
+        problems: list[str] = []
         for token in tokens:
             if not any(allows(token, path) for path in capabilities):
-                flaws.append(f"the {token.action} token for {token.subject} does not cover it")
+                problems.append(f"the {token.action} token for {token.subject} does not cover it")
             elif not self.trusts(token):
-                flaws.append(
+                problems.append(
                     f"this node trusts no issuer in the chain from {token.issuer} for this capability"
                 )
             else:
-                return token, flaws
-        return None, flaws
+                return token, problems
+        return None, problems
 
     def _require(
-        self, subject_id: str, capabilities: tuple[str, ...], now_ns: int, allows: Allows
+        self, subject_id: str, capabilities: tuple[str, ...], now_ns: int, allows: TokenPredicate
     ) -> tuple[str, ...]:
-        found, flaws = self._search(
-            self._usable(subject_id, capabilities, now_ns, allows), capabilities, allows
+        token, problems = self._find_granting_token(
+            self._iter_usable_tokens(subject_id, capabilities, now_ns, allows), capabilities, allows
         )
-        if found is None:
-            raise TokenFault(
+        if token is None:
+            raise TokenError(
                 "not_authorized",
-                f"not authorized: {_why_not(subject_id, capabilities, flaws)}",
+                f"not authorized: {_describe_denial(subject_id, capabilities, problems)}",
                 check="capability",
-                hint=_hint(capabilities),
+                hint=_format_hint(capabilities),
             )
-        return tuple(link.key for link in found.links())
+        return tuple(link.key for link in token.iter_chain())
 
     def _admit(
         self,
@@ -313,25 +317,29 @@ class CapabilityContext(TokenIssuer):
         capabilities: tuple[str, ...],
         blob: bytes,
         now_ns: int,
-        allows: Allows,
-    ) -> Decision:
-        if gone := next((did for did in (subject_id, origin_did) if did in self.ended), ""):
-            return Decision(False, f"the sender is {gone}, {ENDED}")
+        allows: TokenPredicate,
+    ) -> AccessDecision:
+        if ended_did := next((did for did in (subject_id, origin_did) if did in self.ended), ""):
+            return AccessDecision(False, f"the sender is {ended_did}, {ENDED}")
         try:
-            brought, flaws = self._accepted(origin_did, blob, now_ns)
-        except TokenFault as fault:
-            return Decision(False, fault.detail)
-        found, more = self._search(brought, capabilities, allows)
-        if found is None and self._tokens:
-            found, _ = self._search(
-                self._usable(subject_id, capabilities, now_ns, allows), capabilities, allows
+            message_tokens, problems = self._select_accepted_tokens(origin_did, blob, now_ns)
+        except TokenError as error:
+            return AccessDecision(False, error.detail)
+        token, search_problems = self._find_granting_token(message_tokens, capabilities, allows)
+        if token is None and self._tokens:
+            token, _ = self._find_granting_token(
+                self._iter_usable_tokens(subject_id, capabilities, now_ns, allows), capabilities, allows
             )
-        if found is None:
-            return Decision(False, _why_not(subject_id, capabilities, flaws + more), carried=brought)
-        return _resting_on(found, brought)
+        if token is None:
+            return AccessDecision(
+                False,
+                _describe_denial(subject_id, capabilities, problems + search_problems),
+                carried=message_tokens,
+            )
+        return _build_allowed_decision(token, message_tokens)
 
 
-def permits(
+def decide_access(
     context: CapabilityContext,
     subject_did: str,
     capability: str,
@@ -339,7 +347,7 @@ def permits(
     now_ns: int,
     *,
     topic: str = "",
-) -> Decision:
+) -> AccessDecision:
     """Decide whether `subject_did` may invoke `capability` inside this site, given the `tokens` that it holds.
 
     The context's own DID and its roots may do everything. Everybody else needs a valid and trusted token in their name
@@ -347,54 +355,58 @@ def permits(
     `topic` the action is delegate or broadcast, and the token must cover the topic and have no audience.
     """
     if subject_did == context.did:
-        return Decision(True, "this node itself")
+        return AccessDecision(True, "this node itself")
     if subject_did in context.ended:
-        return Decision(False, f"the caller is {subject_did}, {ENDED}")
+        return AccessDecision(False, f"the caller is {subject_did}, {ENDED}")
     if subject_did in context.roots:
-        return Decision(True, "a root of this node")
+        return AccessDecision(True, "a root of this node")
     actions = ("delegate", "broadcast" if topic else "invoke")
     audiences = ("",) if topic else ("", context.did)
-    flaws: list[str] = []
+    problems: list[str] = []
     for token in tokens:
         if token.subject != subject_did or token.action not in actions:
             continue
         if not any(implies(path, capability) for path in token.capabilities):
-            flaws.append(f"a token covers only {', '.join(token.capabilities) or 'nothing'}")
+            problems.append(f"a token covers only {', '.join(token.capabilities) or 'nothing'}")
         elif topic and not covered(token.topics, (topic,)):
-            flaws.append(f"a token is for broadcasts on {', '.join(token.topics) or 'no topic'}, not {topic}")
+            problems.append(
+                f"a token is for broadcasts on {', '.join(token.topics) or 'no topic'}, not {topic}"
+            )
         elif token.audience not in audiences:
-            flaws.append(f"a token is for use at {token.audience}")
-        elif (flaw := context.flaw(token, now_ns)) is not None:
-            flaws.append(flaw.detail)
+            problems.append(f"a token is for use at {token.audience}")
+        elif (error := context.find_token_error(token, now_ns)) is not None:
+            problems.append(error.detail)
         elif not context.trusts(token):
-            flaws.append(f"this node trusts no issuer in the chain from {token.issuer} for this capability")
+            problems.append(
+                f"this node trusts no issuer in the chain from {token.issuer} for this capability"
+            )
         else:
-            return _resting_on(token)
-    return Decision(False, _why_not(subject_did, (capability,), flaws))
+            return _build_allowed_decision(token)
+    return AccessDecision(False, _describe_denial(subject_did, (capability,), problems))
 
 
-def _resting_on(token: Token, carried: tuple[Token, ...] = ()) -> Decision:
-    keys = tuple([link.key for link in token.links()])
-    return Decision(True, f"a token of {token.issuer}", keys, token, carried)
+def _build_allowed_decision(token: Token, carried: tuple[Token, ...] = ()) -> AccessDecision:
+    keys = tuple([link.key for link in token.iter_chain()])
+    return AccessDecision(True, f"a token of {token.issuer}", keys, token, carried)
 
 
-def _parsed(blob: bytes, flaws: list[str]) -> tuple[Token, ...]:
-    """Return the well-formed tokens of `blob`, and add the faults of the others to `flaws`."""
-    listed, faults = TokenList.salvage(blob)
-    flaws.extend(fault.detail for fault in faults)
-    return listed.tokens
+def _parse_tokens(blob: bytes, problems: list[str]) -> tuple[Token, ...]:
+    """Return the well-formed tokens of `blob`, and add the faults of the others to `problems`."""
+    token_list, errors = TokenList.parse_leniently(blob)
+    problems.extend(error.detail for error in errors)
+    return token_list.tokens
 
 
-def _bounded(store: dict[str, Any], most: int) -> None:
-    if len(store) > most:
+def _evict_oldest(store: dict[str, Any], max_size: int) -> None:
+    if len(store) > max_size:
         del store[next(iter(store))]
 
 
-def _hint(capabilities: tuple[str, ...]) -> str:
+def _format_hint(capabilities: tuple[str, ...]) -> str:
     return f"Get a token for {' or '.join(capabilities)} from this node or from somebody whom it trusts."
 
 
-def _why_not(subject: str, capabilities: tuple[str, ...], flaws: list[str]) -> str:
+def _describe_denial(subject: str, capabilities: tuple[str, ...], problems: list[str]) -> str:
     needed = " or ".join(capabilities) or "an empty list of capabilities"
-    why = f"{subject} holds no token for {needed} that is valid here"
-    return f"{why}: {'; '.join(dict.fromkeys(flaws))}" if flaws else why
+    reason = f"{subject} holds no token for {needed} that is valid here"
+    return f"{reason}: {'; '.join(dict.fromkeys(problems))}" if problems else reason

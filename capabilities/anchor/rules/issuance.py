@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Literal
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import Signer
-from capabilities.rules.numbers import NUMBERS
-from capabilities.token.rules.chains import allow_delegation, anchored, delegation_flaws
-from capabilities.token.rules.token_format import Token, TokenFault, TokenList, issue, revoke
+from capabilities.token.rules.chains import allows_delegation, has_issuer_in_chain, iter_delegation_problems
+from capabilities.token.rules.token_format import Token, TokenError, TokenList, issue_revocation, issue_token
 
 SelfSign = Literal["no", "also", "only"]
 
@@ -23,19 +23,19 @@ class TokenIssuer:
 
     did: str
 
-    def _provided(self) -> tuple[Token, ...]:
+    def _list_provide_anchors(self) -> tuple[Token, ...]:
         """Return the context's provide anchors."""
         raise NotImplementedError
 
-    def _consumed_for(self, subject: str) -> tuple[Token, ...]:
+    def _list_consumed_tokens(self, subject: str) -> tuple[Token, ...]:
         """Return the tokens that came with messages and name `subject`."""
         raise NotImplementedError
 
-    def _own(self, key: Signer) -> Signer:
-        if did_of(key.public) != self.did:
-            raise TokenFault(
+    def _require_own_key(self, key: Signer) -> Signer:
+        if encode_did_key(key.public) != self.did:
+            raise TokenError(
                 "bad_context",
-                f"bad context: the key belongs to {did_of(key.public)}, the context to {self.did}",
+                f"bad context: the key belongs to {encode_did_key(key.public)}, the context to {self.did}",
                 hint="Sign with the key of the context.",
             )
         return key
@@ -53,8 +53,8 @@ class TokenIssuer:
         depth: int = 0,
     ) -> Token:
         """Return a self-signed token without a chain."""
-        return issue(
-            self._own(key),
+        return issue_token(
+            self._require_own_key(key),
             action=action,
             subject=subject,
             capabilities=capabilities,
@@ -80,23 +80,23 @@ class TokenIssuer:
         """Return a delegation to `subject` for each of `anchors` that covers everything; by default, provide anchors.
 
         With `expires_ns` 0, each delegation expires with its anchor. `self_sign` `no` issues only tokens that rest on
-        an anchor, and raises TokenFault if there is none; `also` adds a self-signed token; `only` issues that alone.
+        an anchor, and raises TokenError if there is none; `also` adds a self-signed token; `only` issues that alone.
         Without capabilities, nothing is issued.
         """
         capabilities, topics = tuple(capabilities), tuple(topics)
         if not capabilities:
             return ()
-        self._own(key)
+        self._require_own_key(key)
         issued: list[Token] = []
-        held = tuple(self._provided() if anchors is None else anchors)
+        parents = tuple(self._list_provide_anchors() if anchors is None else anchors)
         if self_sign != "only":
-            for anchor in held:
-                issued += self._chained(
+            for anchor in parents:
+                issued += self._issue_chained_token(
                     key, anchor, "delegate", subject, audience, topics, expires_ns, capabilities, depth
                 )
         if self_sign != "no":
             if not expires_ns:
-                raise TokenFault(
+                raise TokenError(
                     "bad_token", "a self-signed token needs an expiry of its own", check="expiry"
                 )
             issued.append(
@@ -111,10 +111,10 @@ class TokenIssuer:
                 )
             )
         if not issued:
-            flaws = [
-                flaw
-                for anchor in held
-                for flaw in delegation_flaws(
+            reasons = [
+                reason
+                for anchor in parents
+                for reason in iter_delegation_problems(
                     anchor,
                     issuer=self.did,
                     audience=audience,
@@ -123,18 +123,18 @@ class TokenIssuer:
                     capabilities=capabilities,
                 )
             ]
-            raise TokenFault(
+            raise TokenError(
                 "not_authorized",
                 f"not authorized: no provide anchor covers {', '.join(capabilities + topics)}",
                 check="provide",
                 hint="A single anchor must cover everything, allow a further delegation, and expire later.",
-                reasons=tuple(dict.fromkeys(flaws)),
+                reasons=tuple(dict.fromkeys(reasons)),
             )
         return tuple(issued)
 
     def revoke(self, key: Signer, token: Token) -> Token:
         """Return the revocation of a token that this context issued."""
-        return revoke(self._own(key), token)
+        return issue_revocation(self._require_own_key(key), token)
 
     def provide(
         self,
@@ -155,12 +155,21 @@ class TokenIssuer:
         """
         invoke, delegate = tuple(invoke), tuple(delegate)
         if not invoke and not delegate:
-            raise TokenFault("not_authorized", "no capabilities", check="provide")
+            raise TokenError("not_authorized", "no capabilities", check="provide")
         if not invoke:
-            raise TokenFault("not_authorized", "no invocation capabilities", check="provide")
-        given = [token for token in self._consumed_for(self.did) if anchored(token, target_did)]
-        issued = self._all(
-            key, (*given, *self._provided()), "invoke", own_id, target_id, (), expires_ns, invoke
+            raise TokenError("not_authorized", "no invocation capabilities", check="provide")
+        target_tokens = [
+            token for token in self._list_consumed_tokens(self.did) if has_issuer_in_chain(token, target_did)
+        ]
+        issued = self._issue_message_tokens(
+            key,
+            (*target_tokens, *self._list_provide_anchors()),
+            "invoke",
+            own_id,
+            target_id,
+            (),
+            expires_ns,
+            invoke,
         )
         if delegate:
             issued.append(
@@ -173,7 +182,7 @@ class TokenIssuer:
                     depth=1,
                 )
             )
-        return _fitting(issued, target_did)
+        return _encode_within_size_limit(issued, target_did)
 
     def provide_broadcast(
         self, key: Signer, *, own_id: str, topic: str, expires_ns: int, capabilities: Iterable[str]
@@ -181,11 +190,13 @@ class TokenIssuer:
         """Return the encoded tokens for a broadcast on `topic`."""
         capabilities = tuple(capabilities)
         if not capabilities:
-            raise TokenFault("not_authorized", "no capabilities", check="provide")
-        issued = self._all(key, self._provided(), "broadcast", own_id, "", (topic,), expires_ns, capabilities)
-        return _fitting(issued)
+            raise TokenError("not_authorized", "no capabilities", check="provide")
+        issued = self._issue_message_tokens(
+            key, self._list_provide_anchors(), "broadcast", own_id, "", (topic,), expires_ns, capabilities
+        )
+        return _encode_within_size_limit(issued)
 
-    def _all(
+    def _issue_message_tokens(
         self,
         key: Signer,
         parents: Iterable[Token],
@@ -198,7 +209,7 @@ class TokenIssuer:
     ) -> list[Token]:
         issued: list[Token] = []
         for parent in parents:
-            issued += self._chained(
+            issued += self._issue_chained_token(
                 key, parent, action, subject, audience, topics, expires_ns, capabilities, 0
             )
         issued.append(
@@ -214,7 +225,7 @@ class TokenIssuer:
         )
         return issued
 
-    def _chained(
+    def _issue_chained_token(
         self,
         key: Signer,
         parent: Token,
@@ -227,8 +238,8 @@ class TokenIssuer:
         depth: int,
     ) -> tuple[Token, ...]:
         """Return the token that rests on `parent`, or nothing if `parent` does not allow it."""
-        expires_ns = expires_ns or min(link.expires_ns for link in parent.links())
-        if not allow_delegation(
+        expires_ns = expires_ns or min(link.expires_ns for link in parent.iter_chain())
+        if not allows_delegation(
             parent,
             issuer=self.did,
             audience=audience,
@@ -238,8 +249,8 @@ class TokenIssuer:
             action=action,
         ):
             return ()
-        token = issue(
-            self._own(key),
+        token = issue_token(
+            self._require_own_key(key),
             action=action,
             subject=subject,
             capabilities=capabilities,
@@ -252,7 +263,7 @@ class TokenIssuer:
         return (token,)
 
 
-def _fitting(tokens: Sequence[Token], target_did: str = "") -> bytes:
+def _encode_within_size_limit(tokens: Sequence[Token], target_did: str = "") -> bytes:
     """Encode as many of the tokens as a receiver reads: it ignores all of a list that is too long.
 
     Self-signed tokens stay first, then those that rest on the target's word. Of the others, every set of issuers gets

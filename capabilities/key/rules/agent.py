@@ -18,67 +18,70 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import keystore
 from capabilities.key.rules.keys import PrivateKey, PublicKey, Signer
-from capabilities.rules.numbers import NUMBERS
 
 SOCKET = "keys.sock"
 PUBLIC, SIGN, LEND, LOCK = b"p", b"s", b"l", b"x"
 DONE = b"done"
 NAME_BYTES = 32
-_ANSWER_MAX = 256
+_RESPONSE_MAX = 256
 
 # A function that returns the path of a socket of the site: `Home.socket`.
-Where = Callable[[str], Path]
+SocketLocator = Callable[[str], Path]
 
 
 @dataclass(frozen=True, slots=True)
-class HeldKey:
+class AgentKey:
     """A key that the site keeps unlocked. If the site no longer does, the next signature unlocks the keystore."""
 
     public: PublicKey
     _name: bytes = field(repr=False)
-    _where: Where = field(repr=False)
+    _where: SocketLocator = field(repr=False)
     _unlock: Callable[[], PrivateKey] = field(repr=False)
 
     def sign(self, message: bytes) -> bytes:
         """Return the signature over `message`, as `PrivateKey.sign` does."""
-        signature = _ask(self._where, SIGN + self._name + message)
+        signature = _send_request(self._where, SIGN + self._name + message)
         return signature if self.public.verify(message, signature) else self._unlock().sign(message)
 
 
-def signer(where: Where, file: Path, passphrase: str) -> Signer:
+def open_agent_signer(locate_socket: SocketLocator, file: Path, passphrase: str) -> Signer:
     """Return the signer for the key in a keystore file: the running site, if it keeps that key unlocked.
 
-    Otherwise unlock the key here, and lend it to the site until the site stops. Raises KeystoreFault.
+    Otherwise unlock the key here, and lend it to the site until the site stops. Raises KeystoreError.
     """
-    document = keystore.read(file)
-    name = name_of(document, passphrase)
-    if public := _ask(where, PUBLIC + name):
-        return HeldKey(
-            PublicKey.unmarshal(public), name, where, lambda: keystore.unseal(document, passphrase)
+    document = keystore.read_keystore(file)
+    name = compute_agent_key_name(document, passphrase)
+    if public := _send_request(locate_socket, PUBLIC + name):
+        return AgentKey(
+            PublicKey.unmarshal(public),
+            name,
+            locate_socket,
+            lambda: keystore.unseal_key(document, passphrase),
         )
-    key = keystore.unseal(document, passphrase)
-    _ask(where, LEND + name + key.marshal())
+    key = keystore.unseal_key(document, passphrase)
+    _send_request(locate_socket, LEND + name + key.marshal())
     return key
 
 
-def lock(where: Where) -> bool:
+def lock_agent_keys(locate_socket: SocketLocator) -> bool:
     """Make the site drop the keys that commands lent it. Return False if no site answers."""
-    return _ask(where, LOCK + bytes(NAME_BYTES)) == DONE
+    return _send_request(locate_socket, LOCK + bytes(NAME_BYTES)) == DONE
 
 
-def name_of(document: dict[str, object], passphrase: str) -> bytes:
+def compute_agent_key_name(document: dict[str, object], passphrase: str) -> bytes:
     """Return the name of a keystore document's key in requests to the agent."""
     return hmac.digest(passphrase.encode(), json.dumps(document, sort_keys=True).encode(), "sha256")
 
 
-def _ask(where: Where, question: bytes) -> bytes:
+def _send_request(locate_socket: SocketLocator, request: bytes) -> bytes:
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as link:
         link.settimeout(NUMBERS.held_key_timeout_s)
-        link.connect(str(where(SOCKET)))
-        link.sendall(question)
+        link.connect(str(locate_socket(SOCKET)))
+        link.sendall(request)
         link.shutdown(socket.SHUT_WR)
-        with link.makefile("rb") as answer:
-            return answer.read(_ANSWER_MAX)
+        with link.makefile("rb") as response:
+            return response.read(_RESPONSE_MAX)
     return b""

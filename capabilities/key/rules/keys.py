@@ -45,14 +45,14 @@ class KeyType(IntEnum):
 _LENGTHS = {KeyType.Ed25519: 32, KeyType.Secp256k1: 33, KeyType.Eth: 33, KeyType.Cardano: 32}
 
 
-class KeyFault(Refusal, ValueError):
+class InvalidKeyError(Refusal, ValueError):
     """The bytes or the text are not a usable key; `detail` says why."""
 
     def __init__(self, detail: str, hint: str = "") -> None:
         Refusal.__init__(self, "invalid_key", detail, hint=hint)
 
 
-def varint(number: int) -> bytes:
+def encode_varint(number: int) -> bytes:
     """Return `number` as an unsigned varint."""
     out = bytearray()
     while number > 0x7F:
@@ -62,31 +62,31 @@ def varint(number: int) -> bytes:
     return bytes(out)
 
 
-def _framed(kind: KeyType, data: bytes) -> bytes:
-    return _HEADS[kind] + varint(len(data)) + data
+def _encode_protobuf(kind: KeyType, data: bytes) -> bytes:
+    return _HEADS[kind] + encode_varint(len(data)) + data
 
 
-_HEADS = {kind: b"\x08" + varint(kind) + b"\x12" for kind in KeyType}
+_HEADS = {kind: b"\x08" + encode_varint(kind) + b"\x12" for kind in KeyType}
 
 
-def _unframed(framed: bytes) -> tuple[KeyType, bytes]:
+def _decode_protobuf(framed: bytes) -> tuple[KeyType, bytes]:
     for kind, head in _HEADS.items():
         if framed.startswith(head) and len(framed) > len(head):
             data = framed[len(head) + 1 :]
             if framed[len(head)] == len(data) < 0x80:
                 return kind, data
             break
-    raise KeyFault(
+    raise InvalidKeyError(
         "not a libp2p-protobuf key of a known type", "Types are Ed25519, secp256k1, Ethereum and Cardano."
     )
 
 
 @lru_cache(maxsize=4096)
-def _point(raw: bytes) -> ec.EllipticCurvePublicKey:
+def _decode_point(raw: bytes) -> ec.EllipticCurvePublicKey:
     try:
         return ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), raw)
     except ValueError:
-        raise KeyFault("the bytes are not a point of secp256k1") from None
+        raise InvalidKeyError("the bytes are not a point of secp256k1") from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,11 +98,11 @@ class PublicKey:
 
     def __post_init__(self) -> None:
         if len(self.raw) != _LENGTHS[self.type]:
-            raise KeyFault(
+            raise InvalidKeyError(
                 f"a key of type {self.type.name} has {_LENGTHS[self.type]} bytes, not {len(self.raw)}"
             )
         if len(self.raw) == 33:
-            _point(self.raw)
+            _decode_point(self.raw)
 
     def verify(self, message: bytes, signature: bytes) -> bool:
         """Return whether `signature` is a signature of `message` by this key. Never raises, whatever the bytes."""
@@ -115,30 +115,30 @@ class PublicKey:
                 return False
             return True
         if self.type is KeyType.Secp256k1:
-            if not wallet_signatures.canonical(signature):
+            if not wallet_signatures.is_canonical_signature(signature):
                 return False
             try:
-                _point(self.raw).verify(signature, message, ec.ECDSA(hashes.SHA256()))
+                _decode_point(self.raw).verify(signature, message, ec.ECDSA(hashes.SHA256()))
             except InvalidSignature:
                 return False
             return True
         if self.type is KeyType.Eth:
-            return wallet_signatures.ethereum_verify(_point(self.raw), message, signature)
-        return wallet_signatures.cardano_verify(self.raw, message, signature)
+            return wallet_signatures.verify_ethereum_signature(_decode_point(self.raw), message, signature)
+        return wallet_signatures.verify_cardano_signature(self.raw, message, signature)
 
     def marshal(self) -> bytes:
         """Return libp2p's protobuf of the key."""
-        return _framed(self.type, self.raw)
+        return _encode_protobuf(self.type, self.raw)
 
     @classmethod
     def unmarshal(cls, framed: bytes) -> PublicKey:
-        """Return the key in libp2p's protobuf `framed`. Raises KeyFault if it holds no known key."""
+        """Return the key in libp2p's protobuf `framed`. Raises InvalidKeyError if it holds no known key."""
         return _unmarshal(framed)
 
     def _multihash(self) -> bytes:
         framed = self.marshal()
         if len(framed) <= _IDENTITY_MAX:
-            return b"\x00" + varint(len(framed)) + framed
+            return b"\x00" + encode_varint(len(framed)) + framed
         return b"\x12\x20" + hashlib.sha256(framed).digest()
 
     def peer_id(self) -> str:
@@ -151,31 +151,31 @@ class PublicKey:
 
     @classmethod
     def from_peer_id(cls, text: str) -> PublicKey:
-        """Return the key in a peer id or its CID. Raises KeyFault if the id holds only a hash of the key."""
-        return _of_peer_id(text)
+        """Return the key in a peer id or its CID. Raises InvalidKeyError if the id holds only a hash of the key."""
+        return _decode_peer_id(text)
 
 
 @lru_cache(maxsize=4096)
 def _unmarshal(framed: bytes) -> PublicKey:
-    return PublicKey(*_unframed(framed))
+    return PublicKey(*_decode_protobuf(framed))
 
 
 @lru_cache(maxsize=4096)
-def _of_peer_id(text: str) -> PublicKey:
+def _decode_peer_id(text: str) -> PublicKey:
     if not 0 < len(text) <= _TEXT_MAX:
-        raise KeyFault("a peer id is needed", "Use 12D3Koo... or a CID of codec libp2p-key.")
+        raise InvalidKeyError("a peer id is needed", "Use 12D3Koo... or a CID of codec libp2p-key.")
     try:
         if text.startswith("b"):
             data = b32decode(text[1:].upper() + "=" * (-len(text[1:]) % 8))
             if not data.startswith(b"\x01\x72"):
-                raise KeyFault("the CID is not of codec libp2p-key")
+                raise InvalidKeyError("the CID is not of codec libp2p-key")
             data = data[2:]
         else:
             data = b58decode(text)
     except ValueError as error:
-        raise KeyFault(f"not a peer id: {error}") from None
+        raise InvalidKeyError(f"not a peer id: {error}") from None
     if data[:1] != b"\x00" or len(data) < 2 or data[1] != len(data) - 2:
-        raise KeyFault(
+        raise InvalidKeyError(
             "the peer id holds a hash, not the key", "The ids of Ed25519 and secp256k1 keys hold the key."
         )
     return _unmarshal(data[2:])
@@ -199,7 +199,7 @@ class PrivateKey:
 
     def __init__(self, kind: KeyType, raw: bytes) -> None:
         if len(raw) != 32:
-            raise KeyFault(f"a private key has 32 bytes, not {len(raw)}")
+            raise InvalidKeyError(f"a private key has 32 bytes, not {len(raw)}")
         self._secret: bytes | ec.EllipticCurvePrivateKey
         if kind is KeyType.Ed25519:
             public, self._secret = crypto_sign_seed_keypair(raw)
@@ -207,10 +207,10 @@ class PrivateKey:
             try:
                 self._secret = ec.derive_private_key(int.from_bytes(raw, "big"), ec.SECP256K1())
             except ValueError:
-                raise KeyFault("the scalar is outside the group of secp256k1") from None
-            public = wallet_signatures.compressed(self._secret.public_key())
+                raise InvalidKeyError("the scalar is outside the group of secp256k1") from None
+            public = wallet_signatures.compress_point(self._secret.public_key())
         else:
-            raise KeyFault("unsupported key type", "Only Ed25519 and secp256k1 keys sign.")
+            raise InvalidKeyError("unsupported key type", "Only Ed25519 and secp256k1 keys sign.")
         self.type = kind
         self.public = PublicKey(kind, public)
 
@@ -233,27 +233,27 @@ class PrivateKey:
         return encode_dss_signature(r, min(s, wallet_signatures.ORDER - s))
 
     def seed(self) -> bytes:
-        """Return the seed of an Ed25519 key, 32 bytes as secret as the key itself. Raises KeyFault for other types."""
+        """Return the seed of an Ed25519 key, 32 bytes as secret as the key itself. Raises InvalidKeyError for other types."""
         if not isinstance(self._secret, bytes):
-            raise KeyFault(f"a {self.type.name} key has no seed", "Use an Ed25519 key.")
+            raise InvalidKeyError(f"a {self.type.name} key has no seed", "Use an Ed25519 key.")
         return self._secret[:32]
 
     def marshal(self) -> bytes:
         """Return libp2p's protobuf of the private key, which is as secret as the key."""
         if isinstance(self._secret, bytes):
-            return _framed(self.type, self._secret)
-        return _framed(self.type, self._secret.private_numbers().private_value.to_bytes(32, "big"))
+            return _encode_protobuf(self.type, self._secret)
+        return _encode_protobuf(self.type, self._secret.private_numbers().private_value.to_bytes(32, "big"))
 
     @classmethod
     def unmarshal(cls, framed: bytes) -> Self:
-        """Return the key in libp2p's protobuf. Raises KeyFault if it holds none, or if its halves do not match."""
-        kind, data = _unframed(framed)
+        """Return the key in libp2p's protobuf. Raises InvalidKeyError if it holds none, or if its halves do not match."""
+        kind, data = _decode_protobuf(framed)
         if kind is not KeyType.Ed25519:
             return cls(kind, data)
         # 96 bytes: an older libp2p form that repeats the public half.
         if len(data) not in (64, 96) or data[32:64] != data[-32:]:
-            raise KeyFault("an Ed25519 private key is its seed followed by its public half")
+            raise InvalidKeyError("an Ed25519 private key is its seed followed by its public half")
         key = cls(kind, data[:32])
         if key.public.raw != data[32:64]:
-            raise KeyFault("the public half of the key does not belong to its seed")
+            raise InvalidKeyError("the public half of the key does not belong to its seed")
         return key

@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher
 from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import CTR
 
-from capabilities.key.rules.keys import KeyFault, PrivateKey
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -37,7 +37,7 @@ _CIPHERTEXT_MAX = 1_024
 _NAME_MAX = 64
 
 
-class KeystoreFault(Refusal, ValueError):
+class KeystoreError(Refusal, ValueError):
     """The document is not a valid keystore, or the passphrase does not open it."""
 
     def __init__(self, code: str, detail: str, hint: str = "") -> None:
@@ -56,18 +56,18 @@ def _crypt(key: bytes, iv: bytes, data: bytes) -> bytes:
     return stream.update(data) + stream.finalize()
 
 
-def seal(name: str, key: PrivateKey, passphrase: str, n: int = 0) -> dict[str, object]:
+def seal_key(name: str, key: PrivateKey, passphrase: str, n: int = 0) -> dict[str, object]:
     """Return the keystore document of `key`; `n` is scrypt's cost, 0 the default one.
 
-    Raises KeystoreFault for a passphrase that is too short.
+    Raises KeystoreError for a passphrase that is too short.
     """
-    name_check(name)
+    validate_key_name(name)
     if not passphrase:
-        raise KeystoreFault(
+        raise KeystoreError(
             "passphrase_empty", "the passphrase is empty", f"Use at least {PASSPHRASE_MIN} characters."
         )
     if len(passphrase) < PASSPHRASE_MIN:
-        raise KeystoreFault(
+        raise KeystoreError(
             "passphrase_short",
             f"the passphrase has only {len(passphrase)} characters",
             f"Use at least {PASSPHRASE_MIN} characters.",
@@ -75,7 +75,7 @@ def seal(name: str, key: PrivateKey, passphrase: str, n: int = 0) -> dict[str, o
     salt, iv = secrets.token_bytes(64), secrets.token_bytes(16)
     params = {"n": n or NUMBERS.keystore_n, "r": _R, "p": _P, "dklen": _LENGTH, "salt": salt.hex()}
     stretched = _stretch(
-        passphrase, salt, *_cost(params)
+        passphrase, salt, *_parse_scrypt_cost(params)
     )  # refuses a cost with which the file could not be opened
     ciphertext = _crypt(stretched[:32], iv, key.marshal())
     return {
@@ -92,143 +92,149 @@ def seal(name: str, key: PrivateKey, passphrase: str, n: int = 0) -> dict[str, o
     }
 
 
-def unseal(document: dict[str, object], passphrase: str) -> PrivateKey:
-    """Return the key in `document`. Raises KeystoreFault if it is malformed or the passphrase is wrong."""
+def unseal_key(document: dict[str, object], passphrase: str) -> PrivateKey:
+    """Return the key in `document`. Raises KeystoreError if it is malformed or the passphrase is wrong."""
     if not passphrase:
-        raise KeystoreFault("passphrase_empty", "the passphrase is empty")
-    version = _member(document, "version", int, "")
-    crypto = _member(document, "crypto", dict, "")
+        raise KeystoreError("passphrase_empty", "the passphrase is empty")
+    version = _require_field(document, "version", int, "")
+    crypto = _require_field(document, "crypto", dict, "")
     if version != VERSION:
-        raise KeystoreFault(
+        raise KeystoreError(
             "keystore_version", f"the keystore has version {version}, and {VERSION} is needed"
         )
     _expect(crypto, "cipher", "aes-256-ctr")
     _expect(crypto, "kdf", "scrypt")
-    params = _member(crypto, "kdfparams", dict, "crypto.")
-    n, r, p = _cost(params)
-    salt = _hex(params, "salt", "crypto.kdfparams.", 8, 256)
-    iv = _hex(_member(crypto, "cipherparams", dict, "crypto."), "iv", "crypto.cipherparams.", 16, 16)
-    ciphertext = _hex(crypto, "ciphertext", "crypto.", 1, _CIPHERTEXT_MAX)
-    mac = _hex(crypto, "mac", "crypto.", 32, 32)
+    params = _require_field(crypto, "kdfparams", dict, "crypto.")
+    n, r, p = _parse_scrypt_cost(params)
+    salt = _read_hex_field(params, "salt", "crypto.kdfparams.", 8, 256)
+    iv = _read_hex_field(
+        _require_field(crypto, "cipherparams", dict, "crypto."), "iv", "crypto.cipherparams.", 16, 16
+    )
+    ciphertext = _read_hex_field(crypto, "ciphertext", "crypto.", 1, _CIPHERTEXT_MAX)
+    mac = _read_hex_field(crypto, "mac", "crypto.", 32, 32)
     stretched = _stretch(passphrase, salt, n, r, p)
     if not hmac.compare_digest(hashlib.sha3_256(stretched[32:] + ciphertext).digest(), mac):
-        raise KeystoreFault(
+        raise KeystoreError(
             "keystore_mac",
             "mac mismatch: the passphrase is wrong, or the file was altered",
             "Check the passphrase, or restore the file from a backup.",
         )
     try:
         return PrivateKey.unmarshal(_crypt(stretched[:32], iv, ciphertext))
-    except KeyFault as fault:
-        raise KeystoreFault("keystore_key", f"failed to process key: {fault.detail}") from None
+    except InvalidKeyError as error:
+        raise KeystoreError("keystore_key", f"failed to process key: {error.detail}") from None
 
 
-def write(path: Path, document: dict[str, object]) -> None:
+def write_keystore(path: Path, document: dict[str, object]) -> None:
     """Write `document` to `path`, as `replace` does."""
-    replace(path, json.dumps(document, indent=2))
+    write_private_file(path, json.dumps(document, indent=2))
 
 
-def replace(path: Path, text: str) -> None:
+def write_private_file(path: Path, text: str) -> None:
     """Write `text` to `path`, readable only for the owner. Other processes see either the old file or the new one."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    fresh = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as file:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())
-        fresh.replace(path)
+        temporary.replace(path)
     except BaseException:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise
 
 
-def read(path: Path) -> dict[str, object]:
-    """Return the document in the file `path`. Raises KeystoreFault if the file is missing or not a JSON object."""
+def read_keystore(path: Path) -> dict[str, object]:
+    """Return the document in the file `path`. Raises KeystoreError if the file is missing or not a JSON object."""
     try:
         with path.open("rb") as file:
             data = file.read(_FILE_MAX + 1)
     except FileNotFoundError:
-        raise KeystoreFault(
+        raise KeystoreError(
             "key_not_found", f"key not found: {path}", f"{DMS} key list shows the existing keys"
         ) from None
     if len(data) > _FILE_MAX:
-        raise KeystoreFault("keystore_size", f"{path} is larger than {_FILE_MAX} bytes")
+        raise KeystoreError("keystore_size", f"{path} is larger than {_FILE_MAX} bytes")
     try:
         document = json.loads(data)
     except (ValueError, RecursionError):
-        raise KeystoreFault("keystore_json", f"failed to decode key: {path} is not JSON") from None
+        raise KeystoreError("keystore_json", f"failed to decode key: {path} is not JSON") from None
     if not isinstance(document, dict):
-        raise KeystoreFault("keystore_json", f"failed to decode key: {path} is not a JSON object")
+        raise KeystoreError("keystore_json", f"failed to decode key: {path} is not a JSON object")
     return document
 
 
-def read_or_make(path: Path, passphrase: str, n: int = 0) -> PrivateKey:
+def load_or_create_key(path: Path, passphrase: str, n: int = 0) -> PrivateKey:
     """Return the key in the file `path`, and create it, with scrypt's cost `n`, if it is missing.
 
     Processes that do so at once get one key.
     """
     if not path.exists():
-        key, fresh = PrivateKey.generate(), path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-        write(fresh, seal(path.stem, key, passphrase, n))
+        key, temporary = PrivateKey.generate(), path.with_name(f".{path.name}.{secrets.token_hex(8)}")
+        write_keystore(temporary, seal_key(path.stem, key, passphrase, n))
         try:
-            os.link(fresh, path)
+            os.link(temporary, path)
             return key
         except FileExistsError:
             pass  # another process was first, and its key is used
         finally:
-            fresh.unlink()
-    return unseal(read(path), passphrase)
+            temporary.unlink()
+    return unseal_key(read_keystore(path), passphrase)
 
 
-def delete(path: Path, passphrase: str) -> None:
+def delete_keystore(path: Path, passphrase: str) -> None:
     """Delete the file `path` if `passphrase` opens it."""
-    unseal(read(path), passphrase)
+    unseal_key(read_keystore(path), passphrase)
     path.unlink()
 
 
-def name_check(name: str) -> None:
+def validate_key_name(name: str) -> None:
     """Refuse a name that cannot be a key's, because it becomes the name of a file."""
     if not 0 < len(name) <= _NAME_MAX or not name.isprintable() or "/" in name or name.startswith("."):
-        raise KeystoreFault(
+        raise KeystoreError(
             "key_name",
             f"{name!r} cannot be the name of a key",
             f"Use 1 to {_NAME_MAX} visible characters without a slash, and no dot at the beginning.",
         )
 
 
-def _member(document: dict[str, object], name: str, kind: type, where: str) -> Any:
+def _require_field(document: dict[str, object], name: str, kind: type, where: str) -> Any:
     value = document.get(name)
     if type(value) is not kind:
-        raise KeystoreFault("keystore_member", f"{where}{name} is missing or of the wrong type")
+        raise KeystoreError("keystore_member", f"{where}{name} is missing or of the wrong type")
     return value
 
 
 def _expect(crypto: dict[str, object], name: str, wanted: str) -> None:
     if crypto.get(name) != wanted:
-        raise KeystoreFault("keystore_" + name, f"crypto.{name} is not {wanted}")
+        raise KeystoreError("keystore_" + name, f"crypto.{name} is not {wanted}")
 
 
-def _hex(document: dict[str, object], name: str, where: str, least: int, most: int) -> bytes:
-    text = _member(document, name, str, where)
-    if len(text) > 2 * most:
-        raise KeystoreFault("keystore_member", f"{where}{name} is longer than {most} bytes")
+def _read_hex_field(
+    document: dict[str, object], name: str, where: str, min_bytes: int, max_bytes: int
+) -> bytes:
+    text = _require_field(document, name, str, where)
+    if len(text) > 2 * max_bytes:
+        raise KeystoreError("keystore_member", f"{where}{name} is longer than {max_bytes} bytes")
     try:
         data = bytes.fromhex(text)
     except ValueError:
-        raise KeystoreFault("keystore_member", f"{where}{name} is not hex") from None
-    if len(data) < least:
-        raise KeystoreFault("keystore_member", f"{where}{name} has {len(data)} bytes, {least} are needed")
+        raise KeystoreError("keystore_member", f"{where}{name} is not hex") from None
+    if len(data) < min_bytes:
+        raise KeystoreError("keystore_member", f"{where}{name} has {len(data)} bytes, {min_bytes} are needed")
     return data
 
 
-def _cost(params: dict[str, object]) -> tuple[int, int, int]:
-    n, r, p, length = (_member(params, name, int, "crypto.kdfparams.") for name in ("n", "r", "p", "dklen"))
+def _parse_scrypt_cost(params: dict[str, object]) -> tuple[int, int, int]:
+    n, r, p, length = (
+        _require_field(params, name, int, "crypto.kdfparams.") for name in ("n", "r", "p", "dklen")
+    )
     if length != _LENGTH:
-        raise KeystoreFault("keystore_kdf", f"crypto.kdfparams.dklen is {length}, not {_LENGTH}")
+        raise KeystoreError("keystore_kdf", f"crypto.kdfparams.dklen is {length}, not {_LENGTH}")
     if n < _N_MIN or n & (n - 1) or not 1 <= r <= 32 or not 1 <= p <= 16 or n * r * p > _COST_MAX:
-        raise KeystoreFault(
+        raise KeystoreError(
             "keystore_kdf",
             f"crypto.kdfparams n={n} r={r} p={p} are out of bounds",
             f"n must be a power of two from {_N_MIN}, and n*r*p at most {_COST_MAX}.",

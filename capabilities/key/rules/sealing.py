@@ -10,21 +10,21 @@ from nacl.bindings import (
 )
 from nacl.exceptions import CryptoError
 
-from capabilities.key.rules.keys import KeyFault, KeyType, PrivateKey, PublicKey
+from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
 
 
-def seal_for(reader: PublicKey, data: bytes) -> bytes:
-    """Return `data` encrypted for the holder of a key. Raises KeyFault if it is no Ed25519 key."""
+def encrypt_for_key(reader: PublicKey, data: bytes) -> bytes:
+    """Return `data` encrypted for the holder of a key. Raises InvalidKeyError if it is no Ed25519 key."""
     if reader.type is not KeyType.Ed25519:
-        raise KeyFault(f"nothing can be sealed for a {reader.type.name} key", "Use an Ed25519 key.")
+        raise InvalidKeyError(f"nothing can be sealed for a {reader.type.name} key", "Use an Ed25519 key.")
     return crypto_box_seal(data, crypto_sign_ed25519_pk_to_curve25519(reader.raw))
 
 
-def open_sealed(reader: PrivateKey, sealed: bytes) -> bytes:
-    """Return what was sealed for this key. Raises KeyFault if it was sealed for another one, or altered."""
+def decrypt_sealed_box(reader: PrivateKey, sealed: bytes) -> bytes:
+    """Return what was sealed for this key. Raises InvalidKeyError if it was sealed for another one, or altered."""
     try:
         secret = crypto_sign_ed25519_sk_to_curve25519(reader.seed() + reader.public.raw)
         public = crypto_sign_ed25519_pk_to_curve25519(reader.public.raw)
         return crypto_box_seal_open(sealed, public, secret)
     except (CryptoError, ValueError, TypeError):
-        raise KeyFault("the bytes were sealed for another key") from None
+        raise InvalidKeyError("the bytes were sealed for another key") from None

@@ -16,18 +16,18 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import keystore
 from capabilities.rules.gojson import loads
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-WORD = "ledger"
-FILE = "ledger_aliases.json"
-_PREFIX = f"{WORD}:"
+LEDGER_CONTEXT = "ledger"
+ALIASES_FILE = "ledger_aliases.json"
+_PREFIX = f"{LEDGER_CONTEXT}:"
 _NUMBER = re.compile(r"[+-]?[0-9]+")
 _ALIAS_MAX, _DIGITS_MAX = 64, 20
 # A hardened step of BIP 32 has 31 bits.
@@ -38,17 +38,17 @@ Aliases = Mapping[str, int]
 
 def is_ledger_context(name: str) -> bool:
     """Return whether `name` means a key on a hardware wallet. The part after the colon may still be invalid."""
-    return name == WORD or name.startswith(_PREFIX)
+    return name == LEDGER_CONTEXT or name.startswith(_PREFIX)
 
 
 def ledger_context(name: str, aliases: Aliases) -> str:
     """Return the one name of the context that `name` means: `ledger:<account>`. Raises Refusal."""
-    return f"{_PREFIX}{ledger_index(name, aliases)}"
+    return f"{_PREFIX}{resolve_wallet_account(name, aliases)}"
 
 
-def ledger_index(name: str, aliases: Aliases) -> int:
+def resolve_wallet_account(name: str, aliases: Aliases) -> int:
     """Return the account on the wallet that `name` means. Raises Refusal."""
-    if name == WORD:
+    if name == LEDGER_CONTEXT:
         return 0
     if not name.startswith(_PREFIX):
         raise Refusal(
@@ -58,19 +58,19 @@ def ledger_index(name: str, aliases: Aliases) -> int:
         )
     rest = name.removeprefix(_PREFIX)
     if _NUMBER.fullmatch(rest) and len(rest) <= _DIGITS_MAX:
-        return index_check(int(rest))
+        return validate_account_index(int(rest))
     if rest not in aliases:
-        known = ", ".join(sorted(aliases)) or "none"
+        alias_names = ", ".join(sorted(aliases)) or "none"
         raise Refusal(
             "ledger_alias_not_found",
             f"ledger alias not found: {rest[:_ALIAS_MAX]!r}",
             status=404,
-            hint=f"`{DMS} key ledger-alias set ALIAS ACCOUNT` creates one; existing aliases: {known}",
+            hint=f"`{DMS} key ledger-alias set ALIAS ACCOUNT` creates one; existing aliases: {alias_names}",
         )
     return aliases[rest]
 
 
-def index_check(index: int) -> int:
+def validate_account_index(index: int) -> int:
     """Return `index` if it can be an account. Raises Refusal otherwise."""
     if index < 0:
         raise Refusal(
@@ -83,28 +83,28 @@ def index_check(index: int) -> int:
     return index
 
 
-def alias_check(alias: str) -> str:
+def validate_wallet_alias(alias: str) -> str:
     """Return `alias` if it is valid. Raises Refusal otherwise."""
     if not alias:
-        wrong = "it is empty"
+        problem = "it is empty"
     elif ":" in alias:
-        wrong = "it has a colon"
+        problem = "it has a colon"
     elif alias.isdigit() or _NUMBER.fullmatch(alias):
-        wrong = "it is a number, which means an account"
+        problem = "it is a number, which means an account"
     elif len(alias) > _ALIAS_MAX:
-        wrong = f"it has {len(alias)} characters, {_ALIAS_MAX} are allowed"
+        problem = f"it has {len(alias)} characters, {_ALIAS_MAX} are allowed"
     elif not alias.isprintable() or alias != alias.strip():
-        wrong = "it has invisible characters"
+        problem = "it has invisible characters"
     else:
         return alias
     raise Refusal(
         "ledger_alias",
-        f"{alias[:_ALIAS_MAX]!r} cannot be a ledger alias: {wrong}",
+        f"{alias[:_ALIAS_MAX]!r} cannot be a ledger alias: {problem}",
         hint="use letters, digits and dashes, but not only digits",
     )
 
 
-def aliases_read(path: Path) -> dict[str, int]:
+def read_wallet_aliases(path: Path) -> dict[str, int]:
     """Return the aliases in the file `path`, or none if it does not exist. Raises Refusal for an invalid file."""
     try:
         with path.open("rb") as file:
@@ -112,46 +112,46 @@ def aliases_read(path: Path) -> dict[str, int]:
     except FileNotFoundError:
         return {}
     except OSError as error:
-        raise _unusable(path, f"{error.strerror}") from None
+        raise _build_file_refusal(path, f"{error.strerror}") from None
     try:
         document = loads(data, max_bytes=NUMBERS.ledger_aliases_max_bytes)
         if type(document) is not dict:
-            raise _unusable(path, "it is not a JSON object of aliases and accounts")
+            raise _build_file_refusal(path, "it is not a JSON object of aliases and accounts")
         for alias, index in document.items():
-            alias_check(alias)
+            validate_wallet_alias(alias)
             if type(index) is not int:
-                raise _unusable(path, f"the account of {alias!r} is not a whole number", alias)
-            index_check(index)
+                raise _build_file_refusal(path, f"the account of {alias!r} is not a whole number", alias)
+            validate_account_index(index)
     except Refusal as fault:
         if fault.code == "ledger_aliases":
             raise
-        raise _unusable(path, fault.detail) from None
+        raise _build_file_refusal(path, fault.detail) from None
     return document
 
 
-def alias_set(path: Path, alias: str, index: int) -> int | None:
+def set_wallet_alias(path: Path, alias: str, index: int) -> int | None:
     """Make `alias` mean the account `index`; return its previous account. Raises Refusal."""
-    alias_check(alias)
-    index_check(index)
-    with _alone(path.parent):
-        held = aliases_read(path)
-        before = held.get(alias)
+    validate_wallet_alias(alias)
+    validate_account_index(index)
+    with _lock_folder(path.parent):
+        aliases = read_wallet_aliases(path)
+        before = aliases.get(alias)
         if before != index:
-            _write(path, held | {alias: index})
+            _write(path, aliases | {alias: index})
     return before
 
 
-def alias_remove(path: Path, alias: str) -> int:
+def remove_wallet_alias(path: Path, alias: str) -> int:
     """Remove `alias`; return its account. Raises Refusal."""
-    with _alone(path.parent):
-        held = aliases_read(path)
-        index = ledger_index(_PREFIX + alias_check(alias), held)
-        del held[alias]
-        _write(path, held)
+    with _lock_folder(path.parent):
+        aliases = read_wallet_aliases(path)
+        index = resolve_wallet_account(_PREFIX + validate_wallet_alias(alias), aliases)
+        del aliases[alias]
+        _write(path, aliases)
     return index
 
 
-def _unusable(path: Path, detail: str, where: str = "") -> Refusal:
+def _build_file_refusal(path: Path, detail: str, where: str = "") -> Refusal:
     return Refusal(
         "ledger_aliases",
         f"{path} cannot be used: {detail}",
@@ -161,7 +161,7 @@ def _unusable(path: Path, detail: str, where: str = "") -> Refusal:
 
 
 @contextmanager
-def _alone(folder: Path) -> Iterator[None]:
+def _lock_folder(folder: Path) -> Iterator[None]:
     """Lock the folder, so that no other process changes the file between reading and writing it."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
@@ -181,10 +181,12 @@ def _write(path: Path, aliases: Aliases) -> None:
         backup = path.with_name(f"{path.name}.{int(time.time())}")
         backup.unlink(missing_ok=True)
         os.link(path, backup)
-    keystore.replace(path, text)
-    for old in sorted(_backups(path), key=lambda old: int(old.suffix[1:]))[: -NUMBERS.saved_contexts_kept]:
+    keystore.write_private_file(path, text)
+    for old in sorted(_list_backups(path), key=lambda old: int(old.suffix[1:]))[
+        : -NUMBERS.saved_contexts_kept
+    ]:
         old.unlink(missing_ok=True)
 
 
-def _backups(path: Path) -> list[Path]:
+def _list_backups(path: Path) -> list[Path]:
     return [old for old in path.parent.glob(f"{path.name}.*") if _NUMBER.fullmatch(old.suffix[1:])]

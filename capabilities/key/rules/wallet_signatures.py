@@ -26,17 +26,17 @@ _RATE = 136
 _COSE_MAX = 65_536
 
 
-def compressed(key: ec.EllipticCurvePublicKey) -> bytes:
+def compress_point(key: ec.EllipticCurvePublicKey) -> bytes:
     """Return the compressed form of a point, 33 bytes."""
     return key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
 
 
-def compressed_of(raw: bytes) -> bytes:
+def compress_encoded_point(raw: bytes) -> bytes:
     """Return the compressed form of a point of secp256k1 in 33 or 65 bytes. Raises ValueError for other bytes."""
-    return compressed(ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), raw))
+    return compress_point(ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), raw))
 
 
-def canonical(signature: bytes) -> bool:
+def is_canonical_signature(signature: bytes) -> bool:
     """Return whether `signature` is strict DER with the lower S, which is its only valid form."""
     if len(signature) > _DER_MAX:
         return False
@@ -47,7 +47,7 @@ def canonical(signature: bytes) -> bool:
     return 0 < r < ORDER and 0 < s <= ORDER // 2 and encode_dss_signature(r, s) == signature
 
 
-def _round_constants() -> tuple[int, ...]:
+def _compute_round_constants() -> tuple[int, ...]:
     """Compute the constants of Keccak's step iota with the shift register of its specification."""
     constants, register = [], 1
     for _ in range(24):
@@ -60,7 +60,7 @@ def _round_constants() -> tuple[int, ...]:
     return tuple(constants)
 
 
-def _moves() -> tuple[tuple[int, int, int, int], ...]:
+def _compute_lane_moves() -> tuple[tuple[int, int, int, int], ...]:
     """Return Keccak's steps rho and pi: for each new lane its source, column, and rotation left and right."""
     offsets, x, y = {(0, 0): 0}, 1, 0
     for step in range(24):
@@ -72,8 +72,8 @@ def _moves() -> tuple[tuple[int, int, int, int], ...]:
     return tuple(moves[lane] for lane in range(25))
 
 
-_CONSTANTS = _round_constants()
-_MOVES = _moves()
+_CONSTANTS = _compute_round_constants()
+_MOVES = _compute_lane_moves()
 _NEXT = tuple((lane, lane // 5 * 5 + (lane + 1) % 5, lane // 5 * 5 + (lane + 2) % 5) for lane in range(25))
 
 
@@ -108,7 +108,7 @@ def keccak256(data: bytes) -> bytes:
     return struct.pack("<4Q", *lanes[:4])
 
 
-def ethereum_address(raw: bytes) -> str:
+def compute_ethereum_address(raw: bytes) -> str:
     """Return the address of the key `raw` (33 bytes). The case of its letters is a checksum (EIP-55)."""
     point = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), raw)
     digits = keccak256(point.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)[1:])[-20:].hex()
@@ -116,9 +116,9 @@ def ethereum_address(raw: bytes) -> str:
     return "0x" + "".join(d.upper() if c >= "8" else d for d, c in zip(digits, check, strict=False))
 
 
-def ethereum_verify(key: ec.EllipticCurvePublicKey, message: bytes, signature: bytes) -> bool:
+def verify_ethereum_signature(key: ec.EllipticCurvePublicKey, message: bytes, signature: bytes) -> bool:
     """Return whether `signature` (DER) is the key's signature of `message` as a personal message."""
-    if not canonical(signature):
+    if not is_canonical_signature(signature):
         return False
     digest = keccak256(b"\x19Ethereum Signed Message:\n" + str(len(message)).encode() + message)
     try:
@@ -128,7 +128,7 @@ def ethereum_verify(key: ec.EllipticCurvePublicKey, message: bytes, signature: b
     return True
 
 
-def _head(data: bytes, at: int) -> tuple[int, int, int]:
+def _read_cbor_head(data: bytes, at: int) -> tuple[int, int, int]:
     """Return the major type, argument and end of a CBOR head. Raises ValueError if it is cut or indefinite."""
     major, info = data[at] >> 5, data[at] & 31
     if info < 24:
@@ -139,29 +139,29 @@ def _head(data: bytes, at: int) -> tuple[int, int, int]:
     return major, int.from_bytes(data[at + 1 : at + 1 + size], "big"), at + 1 + size
 
 
-def _skip(data: bytes, at: int, depth: int = 0) -> int:
+def _skip_cbor_item(data: bytes, at: int, depth: int = 0) -> int:
     """Return the end of the CBOR item at `at`."""
-    major, argument, at = _head(data, at)
+    major, argument, at = _read_cbor_head(data, at)
     if depth > 8:
         raise ValueError("CBOR too deep")
     if major in (2, 3):
         at += argument
     elif major in (4, 5, 6):
         for _ in range(argument * {4: 1, 5: 2}.get(major, 0) + (major == 6)):
-            at = _skip(data, at, depth + 1)
+            at = _skip_cbor_item(data, at, depth + 1)
     if at > len(data):
         raise ValueError("CBOR cut")
     return at
 
 
-def _byte_string(data: bytes, at: int) -> tuple[bytes, int]:
-    major, size, start = _head(data, at)
+def _read_cbor_bytes(data: bytes, at: int) -> tuple[bytes, int]:
+    major, size, start = _read_cbor_head(data, at)
     if major != 2 or start + size > len(data):
         raise ValueError("CBOR byte string")
     return data[start : start + size], start + size
 
 
-def _bytes_item(data: bytes) -> bytes:
+def _encode_cbor_bytes(data: bytes) -> bytes:
     size = len(data)
     if size < 24:
         return bytes([0x40 | size]) + data
@@ -172,7 +172,7 @@ def _bytes_item(data: bytes) -> bytes:
     return b"\x5a" + size.to_bytes(4, "big") + data
 
 
-def cardano_verify(raw: bytes, message: bytes, signature: bytes) -> bool:
+def verify_cardano_signature(raw: bytes, message: bytes, signature: bytes) -> bool:
     """Return whether `signature`, a COSE_Sign1 array, is a signature of `message` by the Ed25519 key `raw`."""
     if len(signature) > _COSE_MAX:
         return False
@@ -180,15 +180,20 @@ def cardano_verify(raw: bytes, message: bytes, signature: bytes) -> bool:
         at = 1 if signature[:1] == b"\xd2" else 0
         if signature[at] != 0x84:
             return False
-        protected, at = _byte_string(signature, at + 1)
-        at = _skip(signature, at)
-        at = _skip(signature, at)
-        raw_signature, at = _byte_string(signature, at)
+        protected, at = _read_cbor_bytes(signature, at + 1)
+        at = _skip_cbor_item(signature, at)
+        at = _skip_cbor_item(signature, at)
+        raw_signature, at = _read_cbor_bytes(signature, at)
     except (IndexError, ValueError):
         return False
     if at != len(signature) or len(raw_signature) != 64:
         return False
-    structure = b"\x84\x6aSignature1" + _bytes_item(protected) + _bytes_item(b"") + _bytes_item(message)
+    structure = (
+        b"\x84\x6aSignature1"
+        + _encode_cbor_bytes(protected)
+        + _encode_cbor_bytes(b"")
+        + _encode_cbor_bytes(message)
+    )
     try:
         crypto_sign_open(raw_signature + structure, raw)
     except CryptoError:

@@ -9,14 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from capabilities.anchor.rules.context import CapabilityContext, permits
+from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.rules.product import DMS
-from capabilities.token.rules.chains import allow_action, allow_delegation, anchored, covered
+from capabilities.token.rules.chains import (
+    allows_delegation,
+    anchor_accepts_token,
+    covered,
+    has_issuer_in_chain,
+)
 from capabilities.token.rules.token_format import Token
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class AccessCheckResult:
     """The result of a check.
 
     `chain` is the token that allows the call, from itself to its root. `missing` says what is missing, and `commands`
@@ -31,184 +36,229 @@ class Answer:
     known: bool = True
 
 
-def on_this_node(
+def check_local_access(
     context: CapabilityContext,
-    who: str,
-    can: str,
+    subject: str,
+    capability: str,
     held: Iterable[Token],
     now_ns: int,
     *,
     sent: Iterable[Token] = (),
     option: str = "",
-) -> Answer:
-    """Say whether the node of `context` lets `who` invoke `can`.
+) -> AccessCheckResult:
+    """Say whether the node of `context` lets `subject` invoke `capability`.
 
-    `held` are the tokens that the node issued to `who`, and `sent` the delegations that `who` sends with its
+    `held` are the tokens that the node issued to `subject`, and `sent` the delegations that `subject` sends with its
     messages. `option` is the option with which the suggested command selects this context.
     """
-    decision = permits(context, who, can, held, now_ns)
+    decision = decide_access(context, subject, capability, held, now_ns)
     if decision.allowed:
-        return Answer(True, decision.why, tuple(decision.token.links()) if decision.token else ())
-    if who in context.ended:
-        commands = (f"here: {DMS} invite", f"at the site of {who}: {DMS} join LINK")
-        return Answer(False, decision.why, missing="a new invitation", commands=commands)
-    flaws: list[str] = []
-    if found := next(_accepted(context, who, can, sent, now_ns, flaws), None):
-        token, why = found
-        return Answer(True, why, tuple(token.links()))
-    accepted = [token for token in context.anchors.require if _covers(context, token, can, now_ns)]
-    grant = f"here: {DMS} cap grant {option}{who} {can}"
+        return AccessCheckResult(
+            True, decision.why, tuple(decision.token.iter_chain()) if decision.token else ()
+        )
+    if subject in context.ended:
+        commands = (f"here: {DMS} invite", f"at the site of {subject}: {DMS} join LINK")
+        return AccessCheckResult(False, decision.why, missing="a new invitation", commands=commands)
+    problems: list[str] = []
+    if acceptance := next(_iter_accepting_tokens(context, subject, capability, sent, now_ns, problems), None):
+        token, reason = acceptance
+        return AccessCheckResult(True, reason, tuple(token.iter_chain()))
+    accepted = [token for token in context.anchors.require if _covers(context, token, capability, now_ns)]
+    grant = f"here: {DMS} cap grant {option}{subject} {capability}"
     others = dict.fromkeys(anchor.subject for anchor in accepted)
-    missing = f"a token for {can} that names {who}, from this node or one of its roots"
+    missing = f"a token for {capability} that names {subject}, from this node or one of its roots"
     if others:
         missing += f", or a delegation by {' or '.join(others)}, whose tokens for it are accepted here"
-    return Answer(
+    return AccessCheckResult(
         False,
-        "; ".join(dict.fromkeys([decision.why, *flaws])),
+        "; ".join(dict.fromkeys([decision.why, *problems])),
         missing=missing,
-        commands=(grant, *(f"at the site of {did}: {DMS} cap grant {who} {can}" for did in others)),
+        commands=(
+            grant,
+            *(f"at the site of {did}: {DMS} cap grant {subject} {capability}" for did in others),
+        ),
     )
 
 
-def _accepted(
-    context: CapabilityContext, who: str, can: str, sent: Iterable[Token], now_ns: int, flaws: list[str]
+def _iter_accepting_tokens(
+    context: CapabilityContext,
+    subject: str,
+    capability: str,
+    sent: Iterable[Token],
+    now_ns: int,
+    problems: list[str],
 ) -> Iterator[tuple[Token, str]]:
-    """Yield each require anchor and each delegation in `sent` that lets a message of `who` in, with the reason."""
-    alone = _invocation(who, can, context.did, now_ns)
+    """Yield each require anchor and each delegation in `sent` that lets a message of `subject` in, with the reason."""
+    self_signed_token = _build_unsigned_invocation(subject, capability, context.did, now_ns)
     for anchor in context.anchors.require:
-        if allow_action(anchor, alone) and context.flaw(anchor, now_ns) is None:
-            yield anchor, f"a require anchor accepts tokens that {who} signs itself"
-    plain = _without(context, who)
-    for given in usable_delegations(context, sent, who, can, context.did, now_ns, flaws):
-        if plain.trusts(_invocation(who, can, context.did, now_ns, given)):
-            yield given, f"a delegation by {given.issuer}, which {who} sends along"
+        if (
+            anchor_accepts_token(anchor, self_signed_token)
+            and context.find_token_error(anchor, now_ns) is None
+        ):
+            yield anchor, f"a require anchor accepts tokens that {subject} signs itself"
+    reduced_context = _exclude_subject_anchors(context, subject)
+    for delegation in iter_usable_delegations(
+        context, sent, subject, capability, context.did, now_ns, problems
+    ):
+        if reduced_context.trusts(
+            _build_unsigned_invocation(subject, capability, context.did, now_ns, delegation)
+        ):
+            yield delegation, f"a delegation by {delegation.issuer}, which {subject} sends along"
         else:
-            flaws.append(f"this node trusts no issuer in the chain from {given.issuer} for this capability")
+            problems.append(
+                f"this node trusts no issuer in the chain from {delegation.issuer} for this capability"
+            )
 
 
 @dataclass(frozen=True, slots=True)
-class Opening:
+class AccessRoute:
     """A token that lets somebody invoke `paths`. Without a token, they are a root."""
 
     token: Token | None
     paths: tuple[str, ...]
 
 
-def openings(
+def list_access_routes(
     context: CapabilityContext,
-    who: str,
+    subject: str,
     below: Sequence[str],
     held: Sequence[Token],
     sent: Sequence[Token],
     now_ns: int,
     *,
     kept: Sequence[str] = (),
-) -> list[Opening]:
-    """Return everything that by itself lets `who` invoke a path below one of `below`, and not below one of `kept`."""
+) -> list[AccessRoute]:
+    """Return everything that by itself lets `subject` invoke a path below one of `below`, and not below one of `kept`."""
     # A chain allows the narrowest of its paths, so it is enough to try the paths that the tokens name.
     written = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
-    asked = [
+    candidate_paths = [
         path
         for path in sorted({*below, *written})
         if covered(tuple(below), (path,)) and not covered(tuple(kept), (path,))
     ]
-    found: dict[Token | None, list[str]] = {}
-    plain = _without(context, who)
-    for path in asked:
-        ways: list[Token | None] = [token for token, _ in _accepted(context, who, path, sent, now_ns, [])]
-        ways += [token for token in held if permits(plain, who, path, (token,), now_ns).allowed]
-        ways += [None] if who in context.roots else []
-        for way in ways:
-            if not covered(tuple(found.setdefault(way, [])), (path,)):
-                found[way].append(path)
-    return [Opening(token, tuple(paths)) for token, paths in found.items()]
+    paths_by_token: dict[Token | None, list[str]] = {}
+    reduced_context = _exclude_subject_anchors(context, subject)
+    for path in candidate_paths:
+        routes: list[Token | None] = [
+            token for token, _ in _iter_accepting_tokens(context, subject, path, sent, now_ns, [])
+        ]
+        routes += [
+            token for token in held if decide_access(reduced_context, subject, path, (token,), now_ns).allowed
+        ]
+        routes += [None] if subject in context.roots else []
+        for route in routes:
+            if not covered(tuple(paths_by_token.setdefault(route, [])), (path,)):
+                paths_by_token[route].append(path)
+    return [AccessRoute(token, tuple(paths)) for token, paths in paths_by_token.items()]
 
 
-def may_delegate(context: CapabilityContext, below: Sequence[str], now_ns: int) -> dict[str, list[str]]:
+def map_accepted_delegators(
+    context: CapabilityContext, below: Sequence[str], now_ns: int
+) -> dict[str, list[str]]:
     """Return the DIDs whose delegations this node accepts for paths below one of `below`, with these paths."""
-    found = {did: list(below) for did in context.roots}
+    paths_by_did = {did: list(below) for did in context.roots}
     for anchor in context.anchors.require:
         paths = [path for path in anchor.capabilities if covered(tuple(below), (path,))]
         paths += [path for path in below if covered(anchor.capabilities, (path,))]
-        if paths and context.flaw(anchor, now_ns) is None:
-            found[anchor.subject] = list(dict.fromkeys([*found.get(anchor.subject, ()), *paths]))
-    return found
+        if paths and context.find_token_error(anchor, now_ns) is None:
+            paths_by_did[anchor.subject] = list(
+                dict.fromkeys([*paths_by_did.get(anchor.subject, ()), *paths])
+            )
+    return paths_by_did
 
 
-def on_other_node(
-    context: CapabilityContext, who: str, can: str, on: str, sent: Iterable[Token], now_ns: int
-) -> Answer:
-    """Say whether the node `on` lets `who` invoke `can`, as far as the node of `context` can know.
+def check_remote_access(
+    context: CapabilityContext, subject: str, capability: str, target: str, sent: Iterable[Token], now_ns: int
+) -> AccessCheckResult:
+    """Say whether the node `target` lets `subject` invoke `capability`, as far as the node of `context` can know.
 
-    `sent` are the delegations that `who` sends with its messages.
+    `sent` are the delegations that `subject` sends with its messages.
     """
-    if who == on:
-        return Answer(True, "that node itself")
-    flaws: list[str] = []
-    usable = list(usable_delegations(context, sent, who, can, on, now_ns, flaws))
-    for given in usable:
-        if anchored(given, on):
-            return Answer(
+    if subject == target:
+        return AccessCheckResult(True, "that node itself")
+    problems: list[str] = []
+    usable = list(iter_usable_delegations(context, sent, subject, capability, target, now_ns, problems))
+    for delegation in usable:
+        if has_issuer_in_chain(delegation, target):
+            return AccessCheckResult(
                 True,
-                f"{on} itself issued a link of the chain that goes with the message",
-                tuple(given.links()),
+                f"{target} itself issued a link of the chain that goes with the message",
+                tuple(delegation.iter_chain()),
             )
     if usable:
-        others = " or ".join(dict.fromkeys(given.issuer for given in usable))
-        why = f"a delegation by {others} goes with the message, and only {on} knows whether it accepts that"
+        others = " or ".join(dict.fromkeys(delegation.issuer for delegation in usable))
+        reason = (
+            f"a delegation by {others} goes with the message, and only {target} knows whether it accepts that"
+        )
     else:
-        why = f"this node knows no token that gives {who} the capability {can} at {on}"
-        why = ": ".join(filter(None, (why, "; ".join(dict.fromkeys(flaws)))))
-    grant = f"at {on}: {DMS} cap grant {who} {can}, and here: {DMS} cap anchor --provide TOKENS"
-    invite = f"at {on}: {DMS} invite --can {can}, and here: {DMS} join LINK"
-    return Answer(
+        reason = f"this node knows no token that gives {subject} the capability {capability} at {target}"
+        reason = ": ".join(filter(None, (reason, "; ".join(dict.fromkeys(problems)))))
+    grant = (
+        f"at {target}: {DMS} cap grant {subject} {capability}, and here: {DMS} cap anchor --provide TOKENS"
+    )
+    invite = f"at {target}: {DMS} invite --can {capability}, and here: {DMS} join LINK"
+    return AccessCheckResult(
         False,
-        why,
-        tuple(usable[0].links()) if usable else (),
-        missing=f"a delegation of {can} to {who} by {on}, as a provide anchor here",
-        # An invitation gives its capabilities to the site that joins, so it helps only if that is `who`.
-        commands=(invite, f"or {grant}") if who == context.did else (grant,),
+        reason,
+        tuple(usable[0].iter_chain()) if usable else (),
+        missing=f"a delegation of {capability} to {subject} by {target}, as a provide anchor here",
+        # An invitation gives its capabilities to the site that joins, so it helps only if that is `subject`.
+        commands=(invite, f"or {grant}") if subject == context.did else (grant,),
         known=False,
     )
 
 
-def usable_delegations(
+def iter_usable_delegations(
     context: CapabilityContext,
     sent: Iterable[Token],
-    who: str,
-    can: str,
-    to: str,
+    subject: str,
+    capability: str,
+    audience: str,
     now_ns: int,
-    flaws: list[str],
+    problems: list[str],
 ) -> Iterator[Token]:
-    """Yield the delegations in `sent` that let `who` invoke `can` at `to`. Add the faults of others to `flaws`."""
-    for given in sent:
-        if given.subject != who or given.audience not in ("", to):
+    """Yield the delegations in `sent` that let `subject` invoke `capability` at `audience`. Add the faults of others to `problems`."""
+    for delegation in sent:
+        if delegation.subject != subject or delegation.audience not in ("", audience):
             continue
-        if not covered(given.capabilities, (can,)):
-            flaws.append(f"the delegation by {given.issuer} covers only {', '.join(given.capabilities)}")
-        elif (flaw := context.flaw(given, now_ns)) is not None:
-            flaws.append(flaw.detail)
-        elif not allow_delegation(
-            given, issuer=who, audience=to, topics=(), expires_ns=now_ns, capabilities=(can,), action="invoke"
+        if not covered(delegation.capabilities, (capability,)):
+            problems.append(
+                f"the delegation by {delegation.issuer} covers only {', '.join(delegation.capabilities)}"
+            )
+        elif (error := context.find_token_error(delegation, now_ns)) is not None:
+            problems.append(error.detail)
+        elif not allows_delegation(
+            delegation,
+            issuer=subject,
+            audience=audience,
+            topics=(),
+            expires_ns=now_ns,
+            capabilities=(capability,),
+            action="invoke",
         ):
-            flaws.append(f"the delegation by {given.issuer} allows no further token, not even for a message")
+            problems.append(
+                f"the delegation by {delegation.issuer} allows no further token, not even for a message"
+            )
         else:
-            yield given
+            yield delegation
 
 
-def _invocation(who: str, can: str, to: str, now_ns: int, given: Token | None = None) -> Token:
-    """Return the token of a message by `who`, without a signature. It rests on `given`, if any."""
-    return Token("invoke", who, who, to, (), (can,), b"", now_ns, chain=given)
+def _build_unsigned_invocation(
+    subject: str, capability: str, audience: str, now_ns: int, delegation: Token | None = None
+) -> Token:
+    """Return the token of a message by `subject`, without a signature. It rests on `delegation`, if any."""
+    return Token("invoke", subject, subject, audience, (), (capability,), b"", now_ns, chain=delegation)
 
 
-def _without(context: CapabilityContext, who: str) -> CapabilityContext:
-    """Return the context without the anchors that name `who`. With them, every token of `who` would seem to count."""
-    require = (anchor for anchor in context.anchors.require if anchor.subject != who)
-    plain = CapabilityContext(context.did, ended=context.ended)
-    plain.anchors = replace(context.anchors, roots=context.roots - {who}, require=tuple(require))
-    return plain
+def _exclude_subject_anchors(context: CapabilityContext, subject: str) -> CapabilityContext:
+    """Return the context without the anchors that name `subject`. With them, every token of `subject` would seem to count."""
+    require = (anchor for anchor in context.anchors.require if anchor.subject != subject)
+    reduced_context = CapabilityContext(context.did, ended=context.ended)
+    reduced_context.anchors = replace(
+        context.anchors, roots=context.roots - {subject}, require=tuple(require)
+    )
+    return reduced_context
 
 
-def _covers(context: CapabilityContext, anchor: Token, can: str, now_ns: int) -> bool:
-    return covered(anchor.capabilities, (can,)) and context.flaw(anchor, now_ns) is None
+def _covers(context: CapabilityContext, anchor: Token, capability: str, now_ns: int) -> bool:
+    return covered(anchor.capabilities, (capability,)) and context.find_token_error(anchor, now_ns) is None

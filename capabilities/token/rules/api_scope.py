@@ -14,7 +14,7 @@ from capabilities.token.rules.chains import covered
 
 # A token for one deployment may call only these behaviors, which are about existing deployments. They show the caller
 # only the rows of the token's deployment. All other behaviors create something or are about the machine.
-OF_A_DEPLOYMENT = (
+DEPLOYMENT_SCOPED_PATHS = (
     "/public",
     "/dms/node/allocation",
     "/dms/node/allocations/list",
@@ -36,7 +36,7 @@ OF_A_DEPLOYMENT = (
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class ApiTokenScope:
     """The scope of an API token.
 
     Without `capabilities`, it has all those of the person. `deployment` is an id or empty. With `until` None, the token
@@ -53,22 +53,22 @@ class Scope:
         """Whether the scope allows everything that the person may do."""
         return not self.deployment and (not self.capabilities or "/" in self.capabilities)
 
-    def lacks(self, capability: str) -> str:
+    def describe_denial(self, capability: str) -> str:
         """Return why the scope does not allow `capability`; empty if it does."""
         if self.deployment:
             if capability == SEES_ALL:
                 # The person who created the token can see this deployment, and the token shows no other.
                 return ""
-            if not covered(OF_A_DEPLOYMENT, [capability]):
+            if not covered(DEPLOYMENT_SCOPED_PATHS, [capability]):
                 return f"the API token in use is only for the deployment {self.deployment[:12]}"
         if self.capabilities and not covered(self.capabilities, [capability]):
             return f"the API token in use covers only {', '.join(self.capabilities)}"
         return ""
 
-    def beyond(self, capabilities: Iterable[str], deployment: str, until: datetime | None) -> str:
+    def describe_excess(self, capabilities: Iterable[str], deployment: str, until: datetime | None) -> str:
         """Return how a token that is created with this one would exceed its scope; empty if it would not."""
-        asked = tuple(capabilities)
-        if self.capabilities and (not asked or not covered(self.capabilities, asked)):
+        requested = tuple(capabilities)
+        if self.capabilities and (not requested or not covered(self.capabilities, requested)):
             return f"a token created with this one may cover only {', '.join(self.capabilities)}"
         if self.deployment and deployment != self.deployment:
             return f"a token created with this one must be for the deployment {self.deployment[:12]}"

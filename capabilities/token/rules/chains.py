@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator
 
-from capabilities.key.rules.did import DidFault, key_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import InvalidDidError, decode_did_key
 from capabilities.key.rules.keys import KeyType, PublicKey
-from capabilities.rules.cache import Recent
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.cache import LruCache
 from capabilities.rules.refusal import Reason
-from capabilities.rules.times import moment_of
-from capabilities.token.rules.token_format import Token, TokenFault
+from capabilities.rules.times import ns_to_datetime
+from capabilities.token.rules.token_format import Token, TokenError
 
 
 def implies(capability: str, other: str) -> bool:
@@ -34,7 +34,7 @@ def covered(paths: tuple[str, ...], wanted: Iterable[str]) -> bool:
     return True
 
 
-def withdrawn(token: Token, revoked: Container[str]) -> str:
+def describe_withdrawal(token: Token, revoked: Container[str]) -> str:
     """Return how the token ended, by the keys in `revoked`: revoked, or given up by its holder; empty if it did not."""
     if token.key in revoked:
         return "revoked"
@@ -49,39 +49,39 @@ class ChainCache:
     """
 
     def __init__(self, size: int = 16_384) -> None:
-        self._known: Recent[bytes, bool] = Recent(size)
+        self._verified: LruCache[bytes, bool] = LruCache(size)
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._verified)
 
-    def knows(self, digest: bytes) -> bool:
+    def is_verified(self, digest: bytes) -> bool:
         """Return whether the token with this digest is known to be valid."""
-        return self._known.get(digest) is not None
+        return self._verified.get(digest) is not None
 
     def add(self, digest: bytes) -> None:
         """Add the digest of a valid token."""
-        self._known.put(digest, True)
+        self._verified.put(digest, True)
 
     def clear(self) -> None:
         """Remove all digests."""
-        self._known.clear()
+        self._verified.clear()
 
 
-def _refused(check: str, detail: str, hint: str = "") -> TokenFault:
-    return TokenFault("not_authorized", f"not authorized: {detail}", check=check, hint=hint)
+def _build_denial_error(check: str, detail: str, hint: str = "") -> TokenError:
+    return TokenError("not_authorized", f"not authorized: {detail}", check=check, hint=hint)
 
 
-def verify(
+def verify_token(
     token: Token, *, now_ns: int, revoked: Container[str] = (), cache: ChainCache | None = None
 ) -> None:
-    """Check `token` and its whole chain at the time `now_ns`. Raises TokenFault that names the failed check.
+    """Check `token` and its whole chain at the time `now_ns`. Raises TokenError that names the failed check.
 
     `revoked` holds the keys of revoked tokens. Whether somebody trusts the chain is decided by a context, not here.
     """
-    links = tuple(token.links())
+    links = tuple(token.iter_chain())
     for link in links:
         if link.expires_ns < now_ns:
-            raise TokenFault(
+            raise TokenError(
                 "capability_expired",
                 f"capability expired: token of {link.issuer} for {link.subject} at {link.expires_ns} ns, "
                 f"and the time here is {now_ns} ns",
@@ -93,107 +93,113 @@ def verify(
     else:
         for position, link in enumerate(links):
             if link.depth and position > link.depth:
-                raise _refused(
+                raise _build_denial_error(
                     "depth",
                     f"max token depth exceeded: {link.issuer} allows {link.depth} more links, not {position}",
                 )
-            if how := withdrawn(link, revoked):
-                raise _refused("revoked", f"the token {link.key} is {how}", "Ask its issuer for a new one.")
-    fresh = []
+            if withdrawal := describe_withdrawal(link, revoked):
+                raise _build_denial_error(
+                    "revoked", f"the token {link.key} is {withdrawal}", "Ask its issuer for a new one."
+                )
+    unverified = []
     for link in links:
-        if cache is not None and cache.knows(link.digest):
+        if cache is not None and cache.is_verified(link.digest):
             break
-        fresh.append(link)
-    for link in fresh:
+        unverified.append(link)
+    for link in unverified:
         if link.action != "revoke" and link.chain is not None:
-            check_link(link, link.chain)
-    if fresh:
+            validate_chain_link(link, link.chain)
+    if unverified:
         # Check the whole chain, and not only the uncached links: the result must not depend on the cache.
-        _check_wallets(links)
-    for link in reversed(fresh):
-        check_signature(link)
+        _validate_wallet_signed_size(links)
+    for link in reversed(unverified):
+        verify_token_signature(link)
         if cache is not None:
             cache.add(link.digest)
 
 
-def check_signature(token: Token) -> None:
-    """Check the issuer's signature of the token. Raises TokenFault."""
-    key = _key_of_issuer(token)
+def verify_token_signature(token: Token) -> None:
+    """Check the issuer's signature of the token. Raises TokenError."""
+    key = _decode_issuer_key(token)
     if key.type is KeyType.Eth:
-        _check_wallets((token,))
+        _validate_wallet_signed_size((token,))
     if not key.verify(token.signed_bytes(), token.signature):
-        raise _refused("signature", f"signature verification failed on the token of {token.issuer}")
+        raise _build_denial_error(
+            "signature", f"signature verification failed on the token of {token.issuer}"
+        )
 
 
-def _key_of_issuer(token: Token) -> PublicKey:
+def _decode_issuer_key(token: Token) -> PublicKey:
     try:
-        return key_of(token.issuer)
-    except DidFault as fault:
-        raise _refused(
-            "issuer", f"{token.issuer} holds no key to check the signature: {fault.detail}"
+        return decode_did_key(token.issuer)
+    except InvalidDidError as error:
+        raise _build_denial_error(
+            "issuer", f"{token.issuer} holds no key to check the signature: {error.detail}"
         ) from None
 
 
-def _check_wallets(links: Iterable[Token]) -> None:
+def _validate_wallet_signed_size(links: Iterable[Token]) -> None:
     """Refuse chains in which Ethereum keys signed too many bytes: their hash is slow, and unknown sites send them."""
-    signed = (len(link.signed_bytes()) for link in links if _key_of_issuer(link).type is KeyType.Eth)
+    signed = (len(link.signed_bytes()) for link in links if _decode_issuer_key(link).type is KeyType.Eth)
     if (size := sum(signed)) > NUMBERS.token_wallet_max_bytes:
-        raise _refused(
+        raise _build_denial_error(
             "size",
             f"Ethereum keys signed {size} bytes of the chain, {NUMBERS.token_wallet_max_bytes} are allowed",
             "Use fewer paths, or a shorter chain.",
         )
 
 
-def check_link(child: Token, parent: Token) -> None:
+def validate_chain_link(child: Token, parent: Token) -> None:
     """Check that `child` may rest on `parent`: its issuer is the parent's subject, and it gives no more for no longer.
 
-    Raises TokenFault.
+    Raises TokenError.
     """
     if parent.action != "delegate":
-        raise _refused(
+        raise _build_denial_error(
             "chain_action", f"a chain must consist of delegations, and this one has an `{parent.action}`"
         )
     if parent.expires_ns < child.expires_ns:
-        raise _refused("chain_expiry", "a token expires after the delegation on which it rests")
+        raise _build_denial_error("chain_expiry", "a token expires after the delegation on which it rests")
     if child.issuer != parent.subject:
-        raise _refused("chain_issuer", f"{child.issuer} delegates a token that was given to {parent.subject}")
+        raise _build_denial_error(
+            "chain_issuer", f"{child.issuer} delegates a token that was given to {parent.subject}"
+        )
     if parent.audience and parent.audience != child.audience:
-        raise _refused("chain_audience", f"the audience {parent.audience} may not be changed")
+        raise _build_denial_error("chain_audience", f"the audience {parent.audience} may not be changed")
     for topic in child.topics:
         if not covered(parent.topics, (topic,)):
-            raise _refused("chain_topic", f"the delegation does not cover the topic {topic}")
+            raise _build_denial_error("chain_topic", f"the delegation does not cover the topic {topic}")
     for capability in child.capabilities:
         if not covered(parent.capabilities, (capability,)):
-            raise _refused("chain_capability", f"the delegation does not cover {capability}")
+            raise _build_denial_error("chain_capability", f"the delegation does not cover {capability}")
 
 
-def anchored(token: Token, did: str) -> bool:
+def has_issuer_in_chain(token: Token, did: str) -> bool:
     """Return whether `did` issued a link of the chain."""
     return did in token.issuers
 
 
-def self_signed(token: Token, did: str) -> bool:
+def is_root_issuer(token: Token, did: str) -> bool:
     """Return whether `did` issued the root of the chain."""
-    *_, root = token.links()
+    *_, root = token.iter_chain()
     return root.issuer == did
 
 
-def _for_audience(token: Token, audience: str) -> bool:
+def _matches_audience(token: Token, audience: str) -> bool:
     return not token.audience or token.audience == audience
 
 
-def allow_invocation(token: Token, subject: str, audience: str, capability: str) -> bool:
+def allows_invocation(token: Token, subject: str, audience: str, capability: str) -> bool:
     """Return whether `token` lets `subject` invoke `capability` at `audience`."""
     return (
         token.action == "invoke"
         and token.subject == subject
-        and _for_audience(token, audience)
+        and _matches_audience(token, audience)
         and covered(token.capabilities, (capability,))
     )
 
 
-def allow_broadcast(token: Token, subject: str, topic: str, capability: str) -> bool:
+def allows_broadcast(token: Token, subject: str, topic: str, capability: str) -> bool:
     """Return whether `token` lets `subject` broadcast `capability` on `topic`."""
     return (
         token.action == "broadcast"
@@ -204,7 +210,7 @@ def allow_broadcast(token: Token, subject: str, topic: str, capability: str) -> 
     )
 
 
-def allow_delegation(
+def allows_delegation(
     token: Token,
     *,
     issuer: str,
@@ -215,7 +221,7 @@ def allow_delegation(
     action: str = "delegate",
 ) -> bool:
     """Return whether `issuer` can issue a token with `action` that rests on `token`."""
-    flaws = delegation_flaws(
+    problems = iter_delegation_problems(
         token,
         issuer=issuer,
         audience=audience,
@@ -224,10 +230,10 @@ def allow_delegation(
         capabilities=capabilities,
         action=action,
     )
-    return next(flaws, None) is None
+    return next(problems, None) is None
 
 
-def delegation_flaws(
+def iter_delegation_problems(
     token: Token,
     *,
     issuer: str,
@@ -243,15 +249,15 @@ def delegation_flaws(
     """
     if token.action != "delegate" or token.subject != issuer:
         yield Reason("chain_issuer", f"the token is not a delegation to {issuer}", "Anchor")
-    if not _for_audience(token, audience):
+    if not _matches_audience(token, audience):
         yield Reason("chain_audience", f"the token is only for use at {token.audience}", "Audience")
-    room = 2 if action == "delegate" else 1
-    if any(link.depth and at + room > link.depth for at, link in enumerate(token.links())):
+    links_needed = 2 if action == "delegate" else 1
+    if any(link.depth and at + links_needed > link.depth for at, link in enumerate(token.iter_chain())):
         yield Reason("depth", "the token may not be delegated any further", "Anchor")
-    ends_ns = min(link.expires_ns for link in token.links())
+    ends_ns = min(link.expires_ns for link in token.iter_chain())
     if ends_ns < expires_ns:
-        said = f"the token ends on {moment_of(ends_ns):%Y-%m-%d %H:%M} UTC, before the requested end"
-        yield Reason("chain_expiry", said, "LifetimeSeconds")
+        message = f"the token ends on {ns_to_datetime(ends_ns):%Y-%m-%d %H:%M} UTC, before the requested end"
+        yield Reason("chain_expiry", message, "LifetimeSeconds")
     for topic in topics:
         if not covered(token.topics, (topic,)):
             yield Reason("chain_topic", f"the token does not cover the topic {topic}", "Topics")
@@ -260,7 +266,7 @@ def delegation_flaws(
             yield Reason("chain_capability", f"the token does not cover {path}", "Capabilities")
 
 
-def allow_action(require: Token, token: Token) -> bool:
+def anchor_accepts_token(require: Token, token: Token) -> bool:
     """Return whether the require anchor `require` accepts `token`.
 
     The anchor's subject must have issued a link of the chain. The position of the deepest such link, with the token
@@ -268,11 +274,11 @@ def allow_action(require: Token, token: Token) -> bool:
     """
     if require.action != "delegate" or require.subject not in token.issuers:
         return False
-    for link in require.links():
+    for link in require.iter_chain():
         if link.expires_ns < token.expires_ns:
             return False
     if require.depth:
-        positions = [at for at, link in enumerate(token.links()) if link.issuer == require.subject]
+        positions = [at for at, link in enumerate(token.iter_chain()) if link.issuer == require.subject]
         if positions[-1] > require.depth:
             return False
     if require.audience and require.audience != token.audience:

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TypedDict
 
-from capabilities.rules.times import moment_of
-from capabilities.token.rules.chains import check_link, check_signature, withdrawn
-from capabilities.token.rules.token_format import Token, TokenFault
+from capabilities.rules.times import ns_to_datetime
+from capabilities.token.rules.chains import describe_withdrawal, validate_chain_link, verify_token_signature
+from capabilities.token.rules.token_format import Token, TokenError
 
 
 class LinkDocument(TypedDict):
@@ -31,7 +31,7 @@ class LinkDocument(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class InspectedLink:
     """A link of a chain. The token itself has the `position` 0. A valid link has no `faults`."""
 
     position: int
@@ -51,45 +51,45 @@ class Link:
             "capabilities": list(token.capabilities),
             "depth": token.depth,
             "expires": token.expires_ns,
-            "expires_at": moment_of(token.expires_ns).isoformat(),
+            "expires_at": ns_to_datetime(token.expires_ns).isoformat(),
             "key": token.key,
             "holds": not self.faults,
             "faults": list(self.faults),
         }
 
 
-def links(token: Token, now_ns: int, revoked: Container[str] = ()) -> tuple[Link, ...]:
+def inspect_token_chain(token: Token, now_ns: int, revoked: Container[str] = ()) -> tuple[InspectedLink, ...]:
     """Return every link from the token to the root of its chain with its faults.
 
     `revoked` holds the keys of revoked tokens. For a revocation, only its signature is checked.
     """
     return tuple(
-        Link(position, link, tuple(_faults(link, position, now_ns, revoked)))
-        for position, link in enumerate(token.links())
+        InspectedLink(position, link, tuple(_iter_link_problems(link, position, now_ns, revoked)))
+        for position, link in enumerate(token.iter_chain())
     )
 
 
-def _faults(link: Token, position: int, now_ns: int, revoked: Container[str]) -> Iterator[str]:
+def _iter_link_problems(link: Token, position: int, now_ns: int, revoked: Container[str]) -> Iterator[str]:
     if link.action != "revoke":
         if link.expires_ns < now_ns:
-            yield f"it expired at {moment_of(link.expires_ns):%Y-%m-%d %H:%M:%S} UTC"
+            yield f"it expired at {ns_to_datetime(link.expires_ns):%Y-%m-%d %H:%M:%S} UTC"
         if link.depth and position > link.depth:
             yield f"its depth allows {link.depth} more links, and there are {position}"
-        if how := withdrawn(link, revoked):
+        if how := describe_withdrawal(link, revoked):
             yield f"it is {how}"
-    with _told() as said:
-        check_signature(link)
-    yield from said
+    with _collect_token_errors() as problems:
+        verify_token_signature(link)
+    yield from problems
     if link.action != "revoke" and link.chain is not None:
-        with _told() as said:
-            check_link(link, link.chain)
-        yield from said
+        with _collect_token_errors() as problems:
+            validate_chain_link(link, link.chain)
+        yield from problems
 
 
 @contextmanager
-def _told() -> Iterator[list[str]]:
-    said: list[str] = []
+def _collect_token_errors() -> Iterator[list[str]]:
+    problems: list[str] = []
     try:
-        yield said
-    except TokenFault as fault:
-        said.append(fault.detail.removeprefix("not authorized: "))
+        yield problems
+    except TokenError as error:
+        problems.append(error.detail.removeprefix("not authorized: "))

@@ -12,22 +12,21 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, TypedDict
 
-from capabilities.key.rules.did import check as check_did
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key, validate_did
 from capabilities.key.rules.keys import Signer
 from capabilities.rules.gojson import (
     UINT64_MAX,
-    JsonFault,
-    bytes_of,
+    InvalidJsonError,
     loads,
-    members,
     quote,
     quote_bytes,
-    text_of,
-    texts_of,
-    uint64_of,
+    read_json_bytes,
+    read_json_fields,
+    read_json_string,
+    read_json_strings,
+    read_json_uint64,
 )
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 
 ACTIONS = frozenset({"invoke", "delegate", "broadcast", "revoke"})
@@ -35,7 +34,9 @@ NONCE_BYTES = 12
 _NONCE_MAX = 64
 _PATH_MAX = 512
 _FORMS = frozenset({"dms", "ucan"})
-_MEMBERS = frozenset({"act", "iss", "sub", "aud", "topic", "cap", "nonce", "exp", "depth", "chain", "sig"})
+_CLAIM_FIELDS = frozenset(
+    {"act", "iss", "sub", "aud", "topic", "cap", "nonce", "exp", "depth", "chain", "sig"}
+)
 _URI = frozenset({"uri"})
 _LIST = frozenset({"tok"})
 _SIGNED_PREFIX = b"dms:token:"
@@ -75,7 +76,7 @@ class TokenListDocument(TypedDict, total=False):
     tok: list[TokenDocument]
 
 
-class TokenFault(Refusal):
+class TokenError(Refusal):
     """A token is invalid. `check` names the failed check.
 
     `code` is bad_token, not_authorized, capability_expired, blob_too_big or bad_context.
@@ -89,52 +90,56 @@ class TokenFault(Refusal):
         self.check = check or code
 
 
-def bad(detail: str, hint: str = "") -> TokenFault:
+def build_bad_token_error(detail: str, hint: str = "") -> TokenError:
     """Return the fault for a malformed token."""
-    return TokenFault("bad_token", f"bad token: {detail}", check="form", hint=hint)
+    return TokenError("bad_token", f"bad token: {detail}", check="form", hint=hint)
 
 
-def did_document(did: str) -> DidObject:
+def build_did_object(did: str) -> DidObject:
     """Return the JSON object of a DID, which is `{}` for an empty one."""
     return {"uri": did} if did else {}
 
 
-def did_text(did: str) -> str:
+def format_did_json(did: str) -> str:
     """Return the JSON text of a DID."""
     return f'{{"uri":{quote(did)}}}' if did else "{}"
 
 
-def did_parse(value: Any, where: str) -> str:
-    """Return the DID in its JSON object. Raises JsonFault or DidFault if it is invalid."""
+def parse_did_object(value: Any, where: str) -> str:
+    """Return the DID in its JSON object. Raises InvalidJsonError or InvalidDidError if it is invalid."""
     if type(value) is dict and len(value) == 1 and type(uri := value.get("uri")) is str:
-        return check_did(uri)
+        return validate_did(uri)
     if value is None:
         return ""
-    return check_did(text_of(members(value, _URI, where).get("uri"), where))
+    return validate_did(read_json_string(read_json_fields(value, _URI, where).get("uri"), where))
 
 
 @lru_cache(maxsize=1024)
-def check_path(path: str, what: str) -> str:
-    """Return `path` if it is a valid capability or topic, as `what` says. Raises TokenFault otherwise."""
+def validate_token_path(path: str, what: str) -> str:
+    """Return `path` if it is a valid capability or topic, as `what` says. Raises TokenError otherwise."""
     if len(path) > _PATH_MAX:
-        raise bad(f"{what} of {len(path)} characters", f"It may have at most {_PATH_MAX}.")
+        raise build_bad_token_error(f"{what} of {len(path)} characters", f"It may have at most {_PATH_MAX}.")
     if what == "capability" and not path.startswith("/"):
-        raise bad(f"{what} {path!r} does not begin with a slash", "Use a path such as /dms/node.")
+        raise build_bad_token_error(
+            f"{what} {path!r} does not begin with a slash", "Use a path such as /dms/node."
+        )
     if not path or (path.endswith("/") and path != "/"):
-        raise bad(f"{what} {path!r} is empty or ends with a slash", "Leave the last slash out.")
+        raise build_bad_token_error(
+            f"{what} {path!r} is empty or ends with a slash", "Leave the last slash out."
+        )
     return path
 
 
-def key_parts(key: str) -> tuple[str, str, str]:
+def split_token_key(key: str) -> tuple[str, str, str]:
     """Return issuer, subject and nonce of a token's key."""
     issuer, _, rest = key.partition("#")
     subject, _, nonce = rest.partition("#")
     return issuer, subject, nonce
 
 
-def mirrored(key: str) -> str:
+def swap_issuer_and_subject(key: str) -> str:
     """Return the key with issuer and subject in each other's place: a token's, and that of its waiver."""
-    issuer, subject, nonce = key_parts(key)
+    issuer, subject, nonce = split_token_key(key)
     return f"{subject}#{issuer}#{nonce}"
 
 
@@ -162,13 +167,13 @@ class Token:
 
     @classmethod
     def parse(cls, document: Any, *, max_links: int = NUMBERS.token_chain_max_links) -> Token:
-        """Return the token in `{"dms": {...}}`. Raises TokenFault (bad_token) if it is malformed."""
+        """Return the token in `{"dms": {...}}`. Raises TokenError (bad_token) if it is malformed."""
         try:
             return _parse(document, max_links)
-        except TokenFault:
+        except TokenError:
             raise
-        except Refusal as fault:
-            raise bad(fault.detail, fault.hint) from None
+        except Refusal as error:
+            raise build_bad_token_error(error.detail, error.hint) from None
 
     @property
     def key(self) -> str:
@@ -183,7 +188,7 @@ class Token:
         """The key of the revocation with which the subject gives the token up: `subject#issuer#nonce`."""
         key = self._memo.get("waiver_key")
         if key is None:
-            key = self._memo["waiver_key"] = mirrored(self.key)
+            key = self._memo["waiver_key"] = swap_issuer_and_subject(self.key)
         return str(key)
 
     @property
@@ -197,12 +202,12 @@ class Token:
     @property
     def issuers(self) -> frozenset[str]:
         """The issuers of all links in the chain."""
-        found: frozenset[str] | None = self._memo.get("issuers")
-        if found is None:
-            found = self._memo["issuers"] = frozenset([link.issuer for link in self.links()])
-        return found
+        issuers: frozenset[str] | None = self._memo.get("issuers")
+        if issuers is None:
+            issuers = self._memo["issuers"] = frozenset([link.issuer for link in self.iter_chain()])
+        return issuers
 
-    def links(self) -> Iterator[Token]:
+    def iter_chain(self) -> Iterator[Token]:
         """Yield this token, its parent, and so on up to the root of the chain."""
         link: Token | None = self
         while link is not None:
@@ -213,9 +218,9 @@ class Token:
         """Return the token as a JSON value, with its members in the order of the wire format."""
         inner: TokenClaims = {
             "act": self.action,
-            "iss": did_document(self.issuer),
-            "sub": did_document(self.subject),
-            "aud": did_document(self.audience),
+            "iss": build_did_object(self.issuer),
+            "sub": build_did_object(self.subject),
+            "aud": build_did_object(self.audience),
         }
         if self.topics:
             inner["topic"] = list(self.topics)
@@ -230,7 +235,7 @@ class Token:
             inner["sig"] = quote_bytes(self.signature)[1:-1]
         return {"dms": inner}
 
-    def _unsigned(self) -> str:
+    def _format_unsigned(self) -> str:
         text: str | None = self._memo.get("unsigned")
         if text is None:
             topics = f'"topic":[{",".join(map(quote, self.topics))}],' if self.topics else ""
@@ -238,8 +243,8 @@ class Token:
             depth = f',"depth":{self.depth}' if self.depth else ""
             chain = f',"chain":{self.chain.text()}' if self.chain is not None else ""
             text = self._memo["unsigned"] = (
-                f'{{"act":{quote(self.action)},"iss":{did_text(self.issuer)},"sub":{did_text(self.subject)},'
-                f'"aud":{did_text(self.audience)},{topics}"cap":{paths},"nonce":{quote_bytes(self.nonce)},'
+                f'{{"act":{quote(self.action)},"iss":{format_did_json(self.issuer)},"sub":{format_did_json(self.subject)},'
+                f'"aud":{format_did_json(self.audience)},{topics}"cap":{paths},"nonce":{quote_bytes(self.nonce)},'
                 f'"exp":{self.expires_ns}{depth}{chain}'
             )
         return text
@@ -247,62 +252,70 @@ class Token:
     def text(self) -> str:
         """Return the token as JSON text, as Go writes it."""
         signature = f',"sig":{quote_bytes(self.signature)}' if self.signature else ""
-        return f'{{"dms":{self._unsigned()}{signature}}}}}'
+        return f'{{"dms":{self._format_unsigned()}{signature}}}}}'
 
     def signed_bytes(self) -> bytes:
         """Return the bytes that the issuer signs."""
-        return _SIGNED_PREFIX + self._unsigned().encode() + b"}"
+        return _SIGNED_PREFIX + self._format_unsigned().encode() + b"}"
 
 
 def _parse(document: Any, links: int) -> Token:
     if links <= 0:
-        raise bad("the chain is too long", f"It may have at most {NUMBERS.token_chain_max_links} links.")
-    forms = members(document, _FORMS, "token")
+        raise build_bad_token_error(
+            "the chain is too long", f"It may have at most {NUMBERS.token_chain_max_links} links."
+        )
+    forms = read_json_fields(document, _FORMS, "token")
     if forms.get("dms") is None:
-        raise bad("it has no member `dms`", "Standard UCANs are not supported." if forms else "")
-    get = members(forms["dms"], _MEMBERS, "dms").get
+        raise build_bad_token_error(
+            "it has no member `dms`", "Standard UCANs are not supported." if forms else ""
+        )
+    get = read_json_fields(forms["dms"], _CLAIM_FIELDS, "dms").get
     action = get("act")
     if type(action) is not str or action not in ACTIONS:
-        raise bad(f"unknown action {action!r}", "Use invoke, delegate, broadcast or revoke.")
-    issuer, subject = did_parse(get("iss"), "iss"), did_parse(get("sub"), "sub")
+        raise build_bad_token_error(
+            f"unknown action {action!r}", "Use invoke, delegate, broadcast or revoke."
+        )
+    issuer, subject = parse_did_object(get("iss"), "iss"), parse_did_object(get("sub"), "sub")
     if not issuer or not subject:
-        raise bad("it needs an issuer and a subject")
+        raise build_bad_token_error("it needs an issuer and a subject")
     audience = get("aud")
     topics = get("topic")
     paths = get("cap")
-    nonce = bytes_of(get("nonce"), "nonce")
+    nonce = read_json_bytes(get("nonce"), "nonce")
     if not nonce or len(nonce) > _NONCE_MAX:
-        raise bad("it needs a valid nonce", f"Use {NONCE_BYTES} random bytes.")
+        raise build_bad_token_error("it needs a valid nonce", f"Use {NONCE_BYTES} random bytes.")
     depth = get("depth")
     chain = get("chain")
     token = Token(
         action,
         issuer,
         subject,
-        did_parse(audience, "aud") if audience else "",
-        texts_of(topics, "topic") if topics is not None else (),
-        texts_of(paths, "cap"),
+        parse_did_object(audience, "aud") if audience else "",
+        read_json_strings(topics, "topic") if topics is not None else (),
+        read_json_strings(paths, "cap"),
         nonce,
-        uint64_of(get("exp"), "exp"),
-        uint64_of(depth, "depth") if depth is not None else 0,
+        read_json_uint64(get("exp"), "exp"),
+        read_json_uint64(depth, "depth") if depth is not None else 0,
         None if chain is None else _parse(chain, links - 1),
-        bytes_of(get("sig"), "sig") or b"",
+        read_json_bytes(get("sig"), "sig") or b"",
         paths is None,
     )
-    _check_paths(token)
+    _validate_paths(token)
     return token
 
 
-def _check_paths(token: Token) -> None:
+def _validate_paths(token: Token) -> None:
     if len(token.topics) + len(token.capabilities) > NUMBERS.token_max_paths:
-        raise bad("too many topics and capabilities", f"A token may have at most {NUMBERS.token_max_paths}.")
+        raise build_bad_token_error(
+            "too many topics and capabilities", f"A token may have at most {NUMBERS.token_max_paths}."
+        )
     for path in token.capabilities:
-        check_path(path, "capability")
+        validate_token_path(path, "capability")
     for path in token.topics:
-        check_path(path, "topic")
+        validate_token_path(path, "topic")
 
 
-def issue(
+def issue_token(
     private_key: Signer,
     *,
     action: str,
@@ -315,23 +328,25 @@ def issue(
     chain: Token | None = None,
     nonce: bytes | None = None,
 ) -> Token:
-    """Return a token signed by `private_key`. Raises TokenFault if it would be malformed.
+    """Return a token signed by `private_key`. Raises TokenError if it would be malformed.
 
-    This does not check whether the token may rest on `chain`; call `chains.allow_delegation` first.
+    This does not check whether the token may rest on `chain`; call `chains.allows_delegation` first.
     """
     if action not in ACTIONS:
-        raise bad(f"unknown action {action!r}", "Use invoke, delegate, broadcast or revoke.")
+        raise build_bad_token_error(
+            f"unknown action {action!r}", "Use invoke, delegate, broadcast or revoke."
+        )
     if action == "broadcast" and audience:
-        raise bad("a broadcast token has no audience")
+        raise build_bad_token_error("a broadcast token has no audience")
     if not 0 <= expires_ns <= UINT64_MAX or not 0 <= depth <= UINT64_MAX:
-        raise bad("expiry and depth must be unsigned 64-bit numbers")
+        raise build_bad_token_error("expiry and depth must be unsigned 64-bit numbers")
     if not subject:
-        raise bad("it needs a subject", "Give the DID that gets the capabilities.")
+        raise build_bad_token_error("it needs a subject", "Give the DID that gets the capabilities.")
     token = Token(
         action,
-        did_of(private_key.public),
-        check_did(subject),
-        check_did(audience),
+        encode_did_key(private_key.public),
+        validate_did(subject),
+        validate_did(audience),
         tuple(topics),
         tuple(capabilities),
         secrets.token_bytes(NONCE_BYTES) if nonce is None else nonce,
@@ -339,39 +354,39 @@ def issue(
         depth,
         chain,
     )
-    _check_paths(token)
+    _validate_paths(token)
     return replace(token, signature=private_key.sign(token.signed_bytes()))
 
 
-def revoke(private_key: Signer, token: Token) -> Token:
-    """Return the revocation of `token`. Raises TokenFault unless `private_key` is its issuer's."""
-    if did_of(private_key.public) != token.issuer:
-        raise TokenFault(
+def issue_revocation(private_key: Signer, token: Token) -> Token:
+    """Return the revocation of `token`. Raises TokenError unless `private_key` is its issuer's."""
+    if encode_did_key(private_key.public) != token.issuer:
+        raise TokenError(
             "not_authorized",
             f"not authorized: only {token.issuer} may revoke its token",
             check="revocation_issuer",
         )
-    return _revocation(private_key, token, token.subject)
+    return _sign_revocation(private_key, token, token.subject)
 
 
-def waive(private_key: Signer, token: Token) -> Token:
-    """Return the revocation with which the subject of `token` gives it up. Raises TokenFault for another key.
+def issue_waiver(private_key: Signer, token: Token) -> Token:
+    """Return the revocation with which the subject of `token` gives it up. Raises TokenError for another key.
 
     Nonces are random, so its key names no other token.
     """
-    if did_of(private_key.public) != token.subject:
-        raise TokenFault(
+    if encode_did_key(private_key.public) != token.subject:
+        raise TokenError(
             "not_authorized",
             f"not authorized: only {token.subject}, who holds the token, may give it up",
             check="waiver_subject",
         )
-    return _revocation(private_key, token, token.issuer)
+    return _sign_revocation(private_key, token, token.issuer)
 
 
-def _revocation(private_key: Signer, token: Token, subject: str) -> Token:
+def _sign_revocation(private_key: Signer, token: Token, subject: str) -> Token:
     revocation = Token(
         "revoke",
-        did_of(private_key.public),
+        encode_did_key(private_key.public),
         subject,
         "",
         (),
@@ -401,37 +416,41 @@ class TokenList:
 
     @classmethod
     def parse(cls, data: bytes, *, max_bytes: int = NUMBERS.consumed_tokens_max_bytes) -> TokenList:
-        """Return the tokens in `data`. Raises TokenFault at the first malformed one."""
-        return cls(tuple(Token.parse(item) for item in _items(data, max_bytes)))
+        """Return the tokens in `data`. Raises TokenError at the first malformed one."""
+        return cls(tuple(Token.parse(item) for item in _decode_token_documents(data, max_bytes)))
 
     @classmethod
-    def of_document(cls, document: Any) -> TokenList:
-        """Return the tokens in a JSON value, where null means none. Raises TokenFault at the first malformed one."""
-        return cls(tuple(Token.parse(item) for item in _listed({} if document is None else document)))
+    def from_document(cls, document: Any) -> TokenList:
+        """Return the tokens in a JSON value, where null means none. Raises TokenError at the first malformed one."""
+        return cls(
+            tuple(
+                Token.parse(item) for item in _extract_token_documents({} if document is None else document)
+            )
+        )
 
     @classmethod
-    def of_any(cls, document: Any) -> TokenList:
-        """Return the tokens in a JSON value, which is a token list or a single token. Raises TokenFault."""
-        alone = isinstance(document, dict) and len(document) == 1 and bool(_FORMS & document.keys())
-        return cls((Token.parse(document),)) if alone else cls.of_document(document)
+    def from_token_or_list(cls, document: Any) -> TokenList:
+        """Return the tokens in a JSON value, which is a token list or a single token. Raises TokenError."""
+        is_single_token = isinstance(document, dict) and len(document) == 1 and bool(_FORMS & document.keys())
+        return cls((Token.parse(document),)) if is_single_token else cls.from_document(document)
 
     @classmethod
-    def salvage(
+    def parse_leniently(
         cls, data: bytes, *, max_bytes: int = NUMBERS.consumed_tokens_max_bytes
-    ) -> tuple[TokenList, tuple[TokenFault, ...]]:
+    ) -> tuple[TokenList, tuple[TokenError, ...]]:
         """Return the well-formed tokens in `data`, and the fault of each other token."""
-        tokens, faults = [], []
-        for item in _items(data, max_bytes):
+        tokens, errors = [], []
+        for item in _decode_token_documents(data, max_bytes):
             try:
                 tokens.append(Token.parse(item))
-            except TokenFault as fault:
-                faults.append(fault)
-        return cls(tuple(tokens)), tuple(faults)
+            except TokenError as error:
+                errors.append(error)
+        return cls(tuple(tokens)), tuple(errors)
 
 
-def _items(data: bytes, max_bytes: int) -> list[Any]:
+def _decode_token_documents(data: bytes, max_bytes: int) -> list[Any]:
     if len(data) > max_bytes:
-        raise TokenFault(
+        raise TokenError(
             "blob_too_big",
             f"capability blob too big: {len(data)} bytes",
             check="size",
@@ -439,18 +458,18 @@ def _items(data: bytes, max_bytes: int) -> list[Any]:
         )
     try:
         document = loads(data, max_bytes=max_bytes)
-    except JsonFault as fault:
-        raise bad(fault.detail, fault.hint) from None
-    return _listed(document)
+    except InvalidJsonError as error:
+        raise build_bad_token_error(error.detail, error.hint) from None
+    return _extract_token_documents(document)
 
 
-def _listed(document: Any) -> list[Any]:
+def _extract_token_documents(document: Any) -> list[Any]:
     try:
-        items = members(document, _LIST, "tokens").get("tok")
-    except JsonFault as fault:
-        raise bad(fault.detail, fault.hint) from None
+        items = read_json_fields(document, _LIST, "tokens").get("tok")
+    except InvalidJsonError as error:
+        raise build_bad_token_error(error.detail, error.hint) from None
     if items is None:
         return []
     if type(items) is not list:
-        raise bad("tok is not a list")
+        raise build_bad_token_error("tok is not a list")
     return items

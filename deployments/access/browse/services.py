@@ -13,8 +13,8 @@ from typing import Any
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC, exec_ask, exec_begin, exec_end, exec_seen
 from deployments.access.sharing.checks import allocation_refused

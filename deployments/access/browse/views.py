@@ -15,7 +15,7 @@ from django.urls import reverse
 from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import address_of, identity_of
+from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import Browsed
 from deployments.rules.browsing import SHOWN_BYTES, path_checked, picture, table, text
@@ -31,10 +31,10 @@ AT_ONCE = 500
 def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     """Show the files of a volume, and change them."""
     demand(request, FILES)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     demand_on_volume(identity, volume, FILES)
-    place = Browsed(volume=volume, identity=identity, source="web", remote_addr=address_of(request))
+    place = Browsed(volume=volume, identity=identity, source="web", remote_addr=get_caller_address(request))
     return files_page(
         request,
         place,

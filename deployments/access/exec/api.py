@@ -7,7 +7,7 @@ from typing import ClassVar
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.models import ExecSession
 from deployments.selectors import exec_sessions_visible_to
 from node.machine.api import AllocationId
@@ -56,4 +56,4 @@ class ExecSessionViewSet(viewsets.ReadOnlyModelViewSet[ExecSession]):
     ordering: ClassVar = ["-created_at", "-pk"]
 
     def get_queryset(self) -> QuerySet[ExecSession]:
-        return exec_sessions_visible_to(identity_of(self.request))
+        return exec_sessions_visible_to(get_caller_identity(self.request))

@@ -13,13 +13,13 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.audit.rules import with_env_values
+from capabilities.audit.rules import mask_env_values
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import seal_secret, unseal_secret
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.supplies import Supply
-from capabilities.services import audit
+from capabilities.services import record_audit_entry
 from deployments.access.exec.rules import AUDIT_CHARS, ending, printable
 from deployments.access.open.rules import secret_digest
 from deployments.models import Allocation, ExecSession
@@ -64,7 +64,7 @@ def exec_ask(
             owner=owner,
             execution_id=allocation.execution_id if allocation else "",
             digest=secret_digest(ticket),
-            command=with_env_values(command.argv, _sealed),
+            command=mask_env_values(command.argv, _sealed),
             tty=command.tty,
             rows=command.rows,
             columns=command.columns,
@@ -107,7 +107,7 @@ def _line(command: Command, owner: Identity, allocation: Allocation) -> str:
         return f"input by {owner} for {allocation}"
     if command.files:
         return f"files by {owner} in {allocation}: {told(command.files, printable(command.argv[:1]))}"
-    return f"exec by {owner} in {allocation}: {printable(with_env_values(command.argv))}"
+    return f"exec by {owner} in {allocation}: {printable(mask_env_values(command.argv))}"
 
 
 def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
@@ -128,7 +128,7 @@ def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetim
             hint=SESSIONS.hint,
             reasons=(Reason("sessions", text, needed="1", available="0"),),
         )
-    SESSIONS.demand(own=own.count(), used=rows.count())
+    SESSIONS.require_capacity(own=own.count(), used=rows.count())
 
 
 def exec_begin(ticket: str, identity: Identity) -> ExecSession:
@@ -146,7 +146,7 @@ def exec_begin(ticket: str, identity: Identity) -> ExecSession:
         )
     session = _whole(ExecSession.objects.all()).get(digest=secret_digest(ticket))
     # From now on only this process has the values, for `command_of`.
-    if (kept := with_env_values(session.command)) != session.command:
+    if (kept := mask_env_values(session.command)) != session.command:
         ExecSession.objects.filter(pk=session.pk).update(command=kept)
     return session
 
@@ -167,7 +167,7 @@ def exec_site(ticket: str) -> Identity | None:
 def command_of(session: ExecSession) -> Command:
     """Return the command of a session that `exec_begin` has returned."""
     return Command(
-        argv=tuple(with_env_values(session.command, _unsealed)),
+        argv=tuple(mask_env_values(session.command, _unsealed)),
         tty=session.tty,
         rows=session.rows,
         columns=session.columns,
@@ -204,7 +204,7 @@ def exec_end(
         duration_s = (now - (session.opened_at or session.created_at)).total_seconds()
         # Leaving is an ordinary end of a terminal, but it cuts a transfer or a piped command short.
         ordinary = exit_code is not None or (reason == "closed" and session.tty)
-        audit(
+        record_audit_entry(
             actor=session.owner.did,
             path=EXEC,
             outcome=AuditEntry.Outcome.ALLOWED if ordinary else AuditEntry.Outcome.FAILED,
@@ -236,7 +236,7 @@ def _words(session: ExecSession) -> str:
         return "(input)"
     if session.files:
         return told(session.files, printable(session.command[:1], AUDIT_CHARS))
-    return printable(with_env_values(session.command), AUDIT_CHARS)
+    return printable(mask_env_values(session.command), AUDIT_CHARS)
 
 
 def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:

@@ -9,7 +9,7 @@ from typing import Final
 from django.db.models import F, Q
 
 from capabilities.models import Identity
-from capabilities.services import scope_of
+from capabilities.services import get_api_scope
 from deployments.access.exec.rules import SshCommand
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.outside import Command
@@ -22,7 +22,7 @@ def remember_ssh_login(session: ExecSession, caller: Identity) -> SshLogin | Non
     """Return the login to which a session belongs, or None if it is no ssh session."""
     if session.allocation is None or session.files or session.attach or not SshCommand.parse(session.command):
         return None
-    scope = scope_of(caller)
+    scope = get_api_scope(caller)
     fields = {
         "allocation": session.allocation,
         "execution_id": session.execution_id,

@@ -11,7 +11,7 @@ from uuid import UUID
 
 from django.conf import settings
 
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from deployments.access.firewall.rules import detoured, machine_address, told_openings, told_ports
 from deployments.lifecycle.version.selectors import readable
 from deployments.models import Allocation, Deployment, Router
@@ -133,7 +133,7 @@ class _Reaches:
         # A guest could answer for its site from a port that it has published here, and a connection that it opens
         # to this site's public address seems to come from the router.
         own = {address for listed in self._own.values() for address in listed} | routers()
-        peers = Peer.objects.filter(blocked_at=None).exclude(did__in=site_context().ended)
+        peers = Peer.objects.filter(blocked_at=None).exclude(did__in=get_site_context().ended)
         found: dict[str, IPv4Address] = {}
         for host, source in peers.exclude(answered_from="").values_list("answered_as", "answered_from"):
             address = machine_address(source)

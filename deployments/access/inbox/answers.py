@@ -12,8 +12,8 @@ from typing import Any
 
 from django.db.models import OuterRef, QuerySet, Subquery
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, pack
 from deployments.lifecycle.allocation.selectors import FIELDS
@@ -36,7 +36,7 @@ def log_part(allocation: Allocation, request: messages.LogPartRequest) -> messag
     with ExitStack() as stack:
         if request.follow:
             with suppress(Refusal):  # then the answer comes at once
-                stack.enter_context(WAITS.held((allocation.owner_id,)))
+                stack.enter_context(WAITS.hold_slot((allocation.owner_id,)))
                 waits = True
         while True:
             stand = Cursor.parse(request.cursor)

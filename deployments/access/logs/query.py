@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 
 STREAMS = ("both", "stdout", "stderr")
 PREVIOUS = -1
@@ -138,7 +138,7 @@ class _Reading:
         if not text:
             return None
         try:
-            return point(name, text, self.now)
+            return parse_time_or_span(name, text, self.now)
         except Refusal as refusal:
             self.wrong("time", name, refusal.detail, refusal.hint)
             return None

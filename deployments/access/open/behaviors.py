@@ -7,10 +7,10 @@ from typing import Literal
 
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.access.open.publishing import domain_set, publish
 from deployments.access.open.routes import allocation_meant, route_of
 from deployments.access.open.rules import PUBLISH, VISITORS_COST
@@ -148,7 +148,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
     """Choose who may open a port in a browser, and give it a domain. Only operators set domains."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
     allocation, _ = allocation_meant(deployment, request.allocation_name)
-    if request.domain is not None and not sees_all(call.invoker):
+    if request.domain is not None and not can_see_all_deployments(call.invoker):
         raise Refusal(
             "not_authorized",
             "only operators of this site give services a domain",

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from django.core.cache import cache
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
 
 

@@ -14,8 +14,8 @@ from contextlib import closing, suppress
 
 from django.core.cache import cache
 
-from capabilities.connections import disconnect
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.rules.times import DAY_S
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
@@ -115,7 +115,7 @@ async def _ask(key: str, row: Allocation, port: int) -> None:
 
 def _announce(deployment: str) -> None:
     changed(f"deployment.{deployment}")
-    disconnect()
+    close_database_connection()
 
 
 async def _speaks_http(allocation: str, port: int) -> bool | None:

@@ -14,9 +14,9 @@ from datetime import datetime, timedelta
 from django.db import IntegrityError, transaction
 from django.db.models import Exists, OuterRef, Q
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.hosts import loopback
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.access.open.selectors import Publication, addresses, is_public
@@ -166,7 +166,7 @@ def domain_set(address: WebAddress, domain: str) -> None:
     """Give the address a host name of its own, or take it away; Refusal if the name is not free."""
     name = domain_named(domain) if domain else None
     below = (f".{apps_domain() or 'localhost'}", ".localhost")
-    if name is not None and (name in own_hosts() or loopback(name) or f".{name}".endswith(below)):
+    if name is not None and (name in own_hosts() or is_loopback_host(name) or f".{name}".endswith(below)):
         raise Refusal(
             "domain_taken",
             f"{name} belongs to the site itself",

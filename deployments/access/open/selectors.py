@@ -12,7 +12,7 @@ from datetime import datetime
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.paging import under
+from capabilities.paging import prefix_related_fields
 from capabilities.services import authorize
 from deployments.access.open.rules import PUBLISH, public_words
 from deployments.models import DOCUMENTS, Access, WebAddress
@@ -66,7 +66,7 @@ class Publication:
 def addresses() -> QuerySet[WebAddress]:
     """Return the web addresses with the rows that `access_at` reads."""
     rows = WebAddress.objects.select_related("owner", "published_by", "deployment")
-    return rows.defer(*under("deployment", DOCUMENTS))
+    return rows.defer(*prefix_related_fields("deployment", DOCUMENTS))
 
 
 def access_at(address: WebAddress, deployment_id: str | None) -> str:

@@ -11,9 +11,9 @@ from datetime import timedelta
 
 from django.core import signing
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.sharing.checks import allocation_refused

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from capabilities.people.naming import full_name
+from capabilities.people.naming import format_qualified_name
 from deployments.access.sharing.selectors import parties
 from deployments.access.sharing.services import leave, share
 from deployments.rules.sharing import Level
@@ -94,4 +94,4 @@ def deployment_leave(call: Call, request: LeaveRequest) -> LeaveResponse:
     """Give up what somebody shares with the caller, at any level. The deployment itself does not change."""
     deployment = deployment_get(call.invoker, request.id)
     leave(deployment, call.invoker)
-    return LeaveResponse(id=deployment.pk, name=full_name(deployment.owner, deployment.name))
+    return LeaveResponse(id=deployment.pk, name=format_qualified_name(deployment.owner, deployment.name))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db import transaction
 
 from capabilities.models import Identity
-from capabilities.people.services import identity_named, team_ids
+from capabilities.people.services import list_team_ids, resolve_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.teams import demand_owner, own_team, rights_changed, shared_tell, team_set
 from deployments.models import Deployment, Sharing
@@ -24,8 +24,8 @@ def share(deployment: Deployment, name: str, level: Level | None, *, actor: Iden
         team_set(deployment, team, actor=actor, level=level or Level.MANAGE)
         return
     demand_owner(deployment, actor)
-    person = identity_named(name, "give the name of an account, or ORGANISATION/TEAM")
-    if person.pk == deployment.owner_id or person.kind != Identity.Kind.USER or person.shut_out:
+    person = resolve_identity(name, "give the name of an account, or ORGANISATION/TEAM")
+    if person.pk == deployment.owner_id or person.kind != Identity.Kind.USER or person.is_disabled:
         why = "owns it" if person.pk == deployment.owner_id else "cannot log in here"
         raise Refusal(
             "invalid_request", f"{deployment.name} cannot be shared with {person}, who {why}", status=422
@@ -39,7 +39,7 @@ def leave(deployment: Deployment, person: Identity) -> None:
         refusal = _not_shared(deployment, str(person))
         if deployment.owner_id == person.pk:
             refusal.hint = "this one is your own; name that of another person as OWNER/NAME"
-        elif deployment.team_id in team_ids(person):
+        elif deployment.team_id in list_team_ids(person):
             refusal.hint = f"it is shared with the team {deployment.team}; ask {deployment.owner} to end that"
         raise refusal
     _person_set(deployment, person, None, actor=person)

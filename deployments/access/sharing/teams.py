@@ -8,7 +8,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 
 from capabilities.models import Identity, Team, TeamMembership
-from capabilities.people.services import team_get, team_lacks
+from capabilities.people.services import describe_team_denial, get_visible_team
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, is_root
 from capabilities.token.rules.chains import covered
@@ -32,7 +32,7 @@ def own_teams(identity: Identity, path: str) -> list[str]:
 
 def own_team(identity: Identity, name: str, path: str) -> Team:
     """Return the team with this name; raise Refusal if the identity's role in it does not include `path`."""
-    team = team_get(identity, name)
+    team = get_visible_team(identity, name)
     _demand_role(identity, team, path)
     return team
 
@@ -55,7 +55,7 @@ def require_start_permission(deployment: Deployment) -> None:
 
 
 def _demand_role(identity: Identity, team: Team, path: str) -> None:
-    why = "" if is_root(identity) else team_lacks(identity, team.pk, path)
+    why = "" if is_root(identity) else describe_team_denial(identity, team.pk, path)
     if why:
         raise Refusal(
             "not_authorized",

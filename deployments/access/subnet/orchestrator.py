@@ -14,7 +14,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.clients.selectors import Joiners, joiners_of
 from deployments.access.subnet.machines import Machine, machines_of
 from deployments.access.subnet.rules import planning

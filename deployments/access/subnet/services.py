@@ -9,7 +9,7 @@ from uuid import UUID
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.rules.wire import Plan, Report
 from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.models import Allocation, Deployment, Router, Subnet

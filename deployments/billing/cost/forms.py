@@ -8,7 +8,7 @@ from typing import Any, Final
 from django import forms
 
 from capabilities.rules.refusal import Reason
-from capabilities.rules.times import seconds
+from capabilities.rules.times import parse_span_seconds
 from deployments.billing.cost.rules.asking import TITLES, Asked
 from deployments.billing.cost.rules.papers import YEARS
 from deployments.billing.cost.rules.terms import (
@@ -112,7 +112,7 @@ class ContractForm(BehaviorForm):
     def clean_notice(self) -> float | None:
         """Return the notice period in seconds."""
         text = self.cleaned_data["notice"].replace(" ", "")
-        found = 0.0 if text == "0" else seconds(text)
+        found = 0.0 if text == "0" else parse_span_seconds(text)
         if text and (found is None or not 0 <= found <= NOTICE_MAX_S):
             raise forms.ValidationError("Write a time of at most a year, such as 7d, 12h or 0.")
         return found

@@ -17,8 +17,8 @@ from django.db.models.expressions import Combinable
 from django.db.models.functions import Concat, Greatest, Least
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids
-from capabilities.services import bound_to, sees_all
+from capabilities.people.services import list_team_ids
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.billing.cost.rules.amounts import ONCE, ChargeKind, Sum, amount_of, balance
 from deployments.billing.cost.rules.lines import LinesBy, money_in
 from deployments.billing.cost.rules.spans import Span, days_of, second
@@ -41,15 +41,15 @@ COLUMNS: Final[dict[LinesBy, tuple[str, Combinable]]] = {
 
 def sees_site(identity: Identity) -> bool:
     """Say whether an identity sees the costs of the whole site, and not only its own."""
-    return sees_all(identity) and not bound_to(identity)
+    return can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
 
 
 def charges_visible_to(identity: Identity, site: str = "") -> QuerySet[Charge]:
     """Return the charges that an identity may see, with one other site or with all."""
     rows = Charge.objects.filter(site=site) if site else Charge.objects.all()
-    if not sees_all(identity):
-        rows = rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
-    return rows.filter(subject=only) if (only := bound_to(identity)) else rows
+    if not can_see_all_deployments(identity):
+        rows = rows.filter(Q(owner=identity) | Q(team__in=list_team_ids(identity)))
+    return rows.filter(subject=only) if (only := get_scoped_deployment_id(identity)) else rows
 
 
 def so_far(period: Span, now: datetime) -> Span:

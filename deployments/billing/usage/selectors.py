@@ -11,9 +11,9 @@ from django.db.models import F, Max, Q, QuerySet, Sum
 from django.db.models.functions import TruncDay
 
 from capabilities.models import Identity, Team
-from capabilities.paging import under
-from capabilities.people.services import team_ids
-from capabilities.services import bound_to, sees_all
+from capabilities.paging import prefix_related_fields
+from capabilities.people.services import list_team_ids
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.billing.usage.rules import (
     AMOUNTS,
     LENGTHS,
@@ -126,7 +126,11 @@ def _since(
     for row in grouped.annotate(called=Max("deployment_name"), **sums):
         summed = {name: row.pop(f"sum_{name}") for name in AMOUNTS}
         yield UsageHour(hour=row.pop("step", start), deployment_name=row.pop("called"), **row, **summed)
-    teams, whole, only = set(team_ids(identity)), sees_all(identity), bound_to(identity)
+    teams, whole, only = (
+        set(list_team_ids(identity)),
+        can_see_all_deployments(identity),
+        get_scoped_deployment_id(identity),
+    )
     for fresh in usage_uncounted(now):
         seen = whole or fresh.owner_id == identity.pk or fresh.team_id in teams
         seen = seen and fresh.hour >= start
@@ -136,8 +140,10 @@ def _since(
 
 def _mine(identity: Identity) -> Q | None:
     """Return the filter for stored rows that an identity may see; None if it sees all."""
-    found = Q() if sees_all(identity) else Q(owner=identity) | Q(team__in=team_ids(identity))
-    if only := bound_to(identity):
+    found = (
+        Q() if can_see_all_deployments(identity) else Q(owner=identity) | Q(team__in=list_team_ids(identity))
+    )
+    if only := get_scoped_deployment_id(identity):
         found &= Q(deployment_key=only)
     return found or None
 
@@ -145,7 +151,7 @@ def _mine(identity: Identity) -> Q | None:
 def _running(identity: Identity, node: Node | None) -> QuerySet[Allocation]:
     rows = allocations_visible_to(identity).filter(status=Allocation.Status.RUNNING)
     rows = rows.filter(node=node) if node else rows
-    return rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS))
+    return rows.select_related("deployment", "node").defer(*prefix_related_fields("deployment", DOCUMENTS))
 
 
 def _now(identity: Identity, now: datetime, node: Node | None) -> Iterable[UsageHour]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from django.db.models import Avg, Max, Min, QuerySet
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.billing.usage.rules import Amounts, Measured, amounts, grown, hours_between
 from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
 from deployments.placement.queue.services.fairness import use_count

@@ -19,7 +19,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.billing.usage import charts
 from deployments.billing.usage.rules import Amounts, By, Line, Period, freed_words, shown, steps_of
 from deployments.billing.usage.selectors import freed_by_sleep, usage_of
@@ -74,7 +74,7 @@ def _node(key: str) -> Node | None:
 def usage(request: HttpRequest) -> HttpResponse:
     """Show the usage in the groups and the order that the person chose."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     period, by = _chosen(request, "period", Period.NOW), _chosen(request, "by", By.PERSON)
     node = _node(request.GET.get("node", ""))
     now = period is Period.NOW
@@ -166,7 +166,7 @@ def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
 def usage_stop(request: HttpRequest) -> HttpResponse:
     """Stop a deployment of the list."""
     with refusals_told(request):
-        deployment = deployment_get(identity_of(request), request.POST.get("deployment", ""))
+        deployment = deployment_get(get_caller_identity(request), request.POST.get("deployment", ""))
         invoke(request, SHUTDOWN, {"ID": deployment.pk})
         messages.info(request, f"{deployment.name} is stopping.")
     return redirect(f"{reverse('usage')}?by={By.DEPLOYMENT}")

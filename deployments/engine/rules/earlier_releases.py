@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.plan import Action, StopPredecessors
 from deployments.engine.rules.groups import given_up

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules import earlier_releases

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, LiftLease, Release
 from deployments.engine.rules import earlier_releases

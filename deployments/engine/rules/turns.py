@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from datetime import datetime, timedelta
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.rules import earlier_releases
 from deployments.engine.rules.phases import BESIDE, NEW, WAITING, Phase

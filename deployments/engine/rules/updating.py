@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts, Uncommitted, Unplaced
 from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, Widen
 from deployments.engine.rules import placing, turns, wording

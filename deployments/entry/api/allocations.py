@@ -16,8 +16,8 @@ from rest_framework.generics import get_object_or_404
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import address_of, identity_of
-from capabilities.paging import under
+from capabilities.caller import get_caller_address, get_caller_identity
+from capabilities.paging import prefix_related_fields
 from capabilities.rules.times import HINT
 from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.access.browse.services import Browsed
@@ -256,7 +256,9 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     ordering: ClassVar = ["-created_at", "pk"]
 
     def get_queryset(self) -> QuerySet[Allocation]:
-        rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
+        rows = allocations_visible_to(get_caller_identity(self.request)).select_related(
+            "owner", "node", "deployment"
+        )
         rows = with_version(rows).annotate(kept_bytes=kept_size(), copy_of=KT("spec__copy_of"))
         if self.action != "list":
             return rows
@@ -264,7 +266,11 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         asked.is_valid(raise_exception=True)
         if not asked.validated_data["replaced"]:
             rows = rows.filter(SERVING_OR_SPARE if asked.validated_data["standbys"] else Q(current=True))
-        return rows.defer("spec", *under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
+        return rows.defer(
+            "spec",
+            *prefix_related_fields("node", NODE_DOCUMENTS),
+            *prefix_related_fields("deployment", DOCUMENTS),
+        )
 
     def get_object(self) -> Allocation:
         """Return the instance that the address means."""
@@ -277,12 +283,12 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     def files_of(self, request: Request, pk: str) -> Browsed:
         """Return the files of an allocation that runs, or that has ended and left results."""
         allocation = self.get_object()
-        demand_on(identity_of(request), allocation.deployment, EXEC)
+        demand_on(get_caller_identity(request), allocation.deployment, EXEC)
         return Browsed(
             allocation=allocation,
-            identity=identity_of(request),
+            identity=get_caller_identity(request),
             source="rest",
-            remote_addr=address_of(request),
+            remote_addr=get_caller_address(request),
         )
 
     @extend_schema(
@@ -318,7 +324,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Read the allocation's log as text; with `follow` until it ends or the caller leaves."""
         allocation = self.get_object()
-        return answer(allocation, identity_of(request), request.query_params)
+        return answer(allocation, get_caller_identity(request), request.query_params)
 
     @extend_schema(
         parameters=[
@@ -335,11 +341,11 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
         allocation = self.get_object()
-        demand_on(identity_of(request), allocation.deployment, EXEC)
+        demand_on(get_caller_identity(request), allocation.deployment, EXEC)
         offset = request.query_params.get("offset", "0")
         place = request.query_params.get("file", "")
         return results_answer(
-            allocation, identity_of(request), place, int(offset[:19]) if offset.isdecimal() else 0
+            allocation, get_caller_identity(request), place, int(offset[:19]) if offset.isdecimal() else 0
         )
 
     @listed(AttemptSerializer)
@@ -378,4 +384,4 @@ class TombstoneViewSet(viewsets.ReadOnlyModelViewSet[AllocationTombstone]):
     ordering: ClassVar = ["-deleted_at", "allocation_id"]
 
     def get_queryset(self) -> QuerySet[AllocationTombstone]:
-        return tombstones_visible_to(identity_of(self.request))
+        return tombstones_visible_to(get_caller_identity(self.request))

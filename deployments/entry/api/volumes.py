@@ -9,7 +9,7 @@ from rest_framework import serializers, viewsets
 from rest_framework.generics import get_object_or_404
 from rest_framework.request import Request
 
-from capabilities.caller import address_of, identity_of
+from capabilities.caller import get_caller_address, get_caller_identity
 from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.access.browse.services import Browsed
 from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
@@ -70,10 +70,13 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     def files_of(self, request: Request, pk: str) -> Browsed:
         """Return the files of a volume."""
         volume = get_object_or_404(self.get_queryset(), pk=pk)
-        demand_on_volume(identity_of(request), volume, FILES)
+        demand_on_volume(get_caller_identity(request), volume, FILES)
         return Browsed(
-            volume=volume, identity=identity_of(request), source="rest", remote_addr=address_of(request)
+            volume=volume,
+            identity=get_caller_identity(request),
+            source="rest",
+            remote_addr=get_caller_address(request),
         )
 
     def get_queryset(self) -> QuerySet[Volume]:
-        return volumes_visible_to(identity_of(self.request))
+        return volumes_visible_to(get_caller_identity(self.request))

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 from django.db.models import QuerySet
 from pydantic import Field
 
-from capabilities.people.naming import full_name
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.people.naming import format_qualified_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments import gate
 from deployments.engine.wishes import (
     allocation_restart_ask,
@@ -218,7 +218,7 @@ def allocation_stats(call: Call, request: AllocationStatsRequest) -> AllocationS
     answers = current(page, call.now)
     for row in page:
         if row.owner_id != call.invoker.pk:
-            answers[row.pk]["deployment_full_name"] = full_name(row.owner, row.deployment.name)
+            answers[row.pk]["deployment_full_name"] = format_qualified_name(row.owner, row.deployment.name)
     if window is not None:
         for key, history in histories(page, *window).items():
             answers[key]["history"] = history
@@ -248,8 +248,10 @@ def _window(request: AllocationStatsRequest, now: datetime) -> tuple[datetime, d
     """Return the start, end and step of the requested history, or None if the request asks for none."""
     if request.from_ is None and request.to is None and request.step is None:
         return None
-    end = point("To", request.to, now) if request.to else now
-    start = point("From", request.from_, now) if request.from_ else max(end, EARLIEST + HOUR) - HOUR
+    end = parse_time_or_span("To", request.to, now) if request.to else now
+    start = (
+        parse_time_or_span("From", request.from_, now) if request.from_ else max(end, EARLIEST + HOUR) - HOUR
+    )
     window_s = (end - start).total_seconds()
     if window_s <= 0:
         raise Refusal("invalid_request", "From is not before To", hint="give an earlier From")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from capabilities.people.services import team_get
+from capabilities.people.services import get_visible_team
 from deployments.engine.preview import launch_of
 from deployments.given import read_given
 from deployments.messages import CONSENT_SAYS, NewDeploymentRequest, PlannedAction
@@ -74,7 +74,7 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         replace_same=request.replace,
         queue_wanted=request.queue,
         machines=Machines.meant(request.machines, call.source),
-        team=team_get(call.invoker, request.team) if request.team else None,
+        team=get_visible_team(call.invoker, request.team) if request.team else None,
     )
     config, called = made.trial.ensemble, made.trial.deployment.name
     return PlanResponse(

@@ -7,7 +7,7 @@ from pydantic import AliasChoices, Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from capabilities.services import authorize
 from deployments.lifecycle.run.rules import RUN_OF
 from deployments.models import PAUSED, Deployment
@@ -190,7 +190,7 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
     if not request.all_owners:
         rows = rows.filter(owner=call.invoker)
     if request.before:
-        rows = rows.filter(completed_at__lt=point("Before", request.before, call.now))
+        rows = rows.filter(completed_at__lt=parse_time_or_span("Before", request.before, call.now))
     named = list(rows.order_by("completed_at", "pk").values_list("pk", "name"))
     keys = [key for key, _ in named]
     volumes = going_with(rows)[:SHOWN]

@@ -6,7 +6,7 @@ import base64
 
 from django.db.models import QuerySet
 
-from capabilities.key.rules.did import key_of
+from capabilities.key.rules.did import decode_did_key
 from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
@@ -195,5 +195,5 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
         raise not_found("allocation", request.alloc_name[:100])
     values = values_to_start(instance)
     secrets_given(instance, values)
-    sealed = sealed_values(values, key_of(call.invoker.did))
+    sealed = sealed_values(values, decode_did_key(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

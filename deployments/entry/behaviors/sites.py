@@ -7,7 +7,7 @@ from typing import Any
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.engine import provider

@@ -130,7 +130,7 @@ def _whole(
         if size > AT_ONCE_BYTES:
             rest = chain(iter([b"".join(first)]), chunks)
             return CheckedStream(
-                Followed(rest, stopped, DOWNLOADS.take((identity.pk,))),
+                Followed(rest, stopped, DOWNLOADS.acquire((identity.pk,))),
                 check=check,
                 content_type=CONTENT_TYPE,
             )
@@ -140,7 +140,7 @@ def _whole(
 def _followed(
     chunks: Iterator[bytes], stopped: threading.Event, check: Check, identity: Identity
 ) -> HttpResponseBase:
-    followed = Followed(chunks, stopped, FOLLOWERS.take((identity.pk,)))
+    followed = Followed(chunks, stopped, FOLLOWERS.acquire((identity.pk,)))
     response = CheckedStream(followed, check=check, content_type=CONTENT_TYPE)
     response.headers["Cache-Control"] = "no-store"
     response.headers["X-Accel-Buffering"] = "no"

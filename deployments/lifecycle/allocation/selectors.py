@@ -9,8 +9,8 @@ from typing import cast
 
 from django.db.models import Q, QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.lifecycle.allocation.rules.usage import (

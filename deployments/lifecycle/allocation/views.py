@@ -10,7 +10,7 @@ from django.shortcuts import get_object_or_404, render
 from django.utils import timezone
 from django.views.decorators.http import require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.selectors import current
 from deployments.models import Allocation, Deployment
@@ -35,7 +35,7 @@ def figures(deployment: Deployment) -> list[dict[str, Any]]:
 def deployment_stats(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the current resource use of the allocations. The page reloads this part with every new sample."""
     demand(request, STATS)
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     context = {"it": deployment, "figures": figures(deployment)}
     return render(request, "deployments/stats_now.html", context)
 
@@ -44,7 +44,7 @@ def deployment_stats(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_series(request: HttpRequest, pk: str) -> JsonResponse:
     """Return the history of the allocation that the request names, for charts. `window` is hour, day or week."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     window = WINDOWS.get(request.GET.get("window", ""), WINDOWS["hour"])
     payload = {
         "EnsembleID": deployment.pk,
@@ -55,4 +55,4 @@ def deployment_series(request: HttpRequest, pk: str) -> JsonResponse:
     try:
         return JsonResponse(invoke(request, STATS, payload))
     except Refusal as refusal:
-        return JsonResponse(refusal.problem(), status=refusal.status)
+        return JsonResponse(refusal.to_problem(), status=refusal.status)

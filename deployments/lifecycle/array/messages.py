@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.chain.rules import AFTER_MAX
 from deployments.messages import AFTER_SAYS, AGREED_SAYS, MACHINES_SAYS, After
 from deployments.placement.consent.rules import Machines

@@ -5,11 +5,11 @@ from __future__ import annotations
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.people.naming import called, require_unique
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.people.naming import filter_by_owned_name, require_unique
+from capabilities.people.services import describe_team_denial, list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to, sees_all
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.models import Array
 from deployments.selectors import ID_LENGTH, ID_SHORT
 
@@ -17,9 +17,13 @@ from deployments.selectors import ID_LENGTH, ID_SHORT
 def arrays_visible_to(identity: Identity) -> QuerySet[Array]:
     """Return the arrays that an identity may see: its own and its teams', or all."""
     rows = Array.objects.defer("ensemble")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+    return (
+        rows
+        if can_see_all_deployments(identity)
+        else rows.filter(Q(owner=identity) | Q(team__in=list_team_ids(identity)))
+    )
 
 
 def array_get(identity: Identity, key: str, to: str = "") -> Array:
@@ -37,7 +41,7 @@ def array_get(identity: Identity, key: str, to: str = "") -> Array:
         found = require_unique(
             rows.filter(pk__startswith=key), key, what="arrays", spell=lambda array: array.pk
         )
-    found = found or called(rows, identity, key, what="arrays").first()
+    found = found or filter_by_owned_name(rows, identity, key, what="arrays").first()
     if found is None:
         refusal = not_found("array", key)
         refusal.hint = (
@@ -57,8 +61,8 @@ def array_get(identity: Identity, key: str, to: str = "") -> Array:
 
 def lacks_on(identity: Identity, array: Array, path: str) -> str:
     """Return why an identity may not invoke `path` on an array that it sees; empty if it may."""
-    if array.owner_id == identity.pk or sees_all(identity):
+    if array.owner_id == identity.pk or can_see_all_deployments(identity):
         return ""
     if array.team_id is None:
         return f"{array.owner} shares it with no team"
-    return team_lacks(identity, array.team_id, path)
+    return describe_team_denial(identity, array.team_id, path)

@@ -12,9 +12,9 @@ from django.db import transaction
 from django.db.models import Count, Q, Sum
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.given import Given, completed, with_runtime
@@ -69,7 +69,7 @@ def array_submit(
     *, owner: Identity, node: Node, given: Given, tasks: Tasks, options: Options, now: datetime
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
-    demand_room()
+    require_free_disk()
     ensemble = with_runtime(given.parsed.required(), options.max_runtime_s)
     name_owners = resolve_name_owners(owner, ensemble)
     ensemble = with_datasets(owner, ensemble, name_owners)

@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
-from capabilities.paging import under
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.paging import prefix_related_fields
 from deployments.lifecycle.array.rules.tries import Try, Verdict, pause_s, state_after
 from deployments.models import DOCUMENTS, Allocation, Array, ArrayTask, Deployment, Part
 from deployments.removal import deployments_delete
@@ -26,7 +26,7 @@ REASON_MAX = 1_000
 def settle(array: Array, awaited: Awaited, now: datetime) -> tuple[list[ArrayTask], bool]:
     """Update the tasks of a locked array. Return those that are still under way, and whether any has changed."""
     rows = array.tasks.filter(state__in=TASK_UNDER_WAY).select_related("deployment")
-    tasks = list(rows.defer("line", *under("deployment", (*DOCUMENTS, "metadata"))))
+    tasks = list(rows.defer("line", *prefix_related_fields("deployment", (*DOCUMENTS, "metadata"))))
     placed = _instances([task.deployment for task in tasks if task.deployment], now)
     changed = False
     for task in tasks:
@@ -47,7 +47,9 @@ def _instances(tries: Sequence[Deployment], now: datetime) -> defaultdict[str, l
     """Return the allocations of the tries that have ended, and of the others those that run on a lost machine."""
     found = defaultdict[str, list[Allocation]](list)
     rows = Allocation.objects.filter(current=True).select_related("node", "deployment")
-    rows = rows.defer(*under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
+    rows = rows.defer(
+        *prefix_related_fields("node", NODE_DOCUMENTS), *prefix_related_fields("deployment", DOCUMENTS)
+    )
     ended = [row.pk for row in tries if row.status in states.TERMINAL]
     for row in rows.filter(deployment__in=ended):
         found[row.deployment_id].append(row)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from capabilities.models import Identity
-from capabilities.people.naming import full_name, make_owner_key, pick_meant, require_unique
+from capabilities.people.naming import format_qualified_name, make_owner_key, pick_by_owner, require_unique
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import selectors as deployments
 from deployments.lifecycle.array import selectors as arrays
@@ -32,10 +32,10 @@ def get_predecessor(person: Identity, key: str) -> Chained:
     matches = [work for work in matches if is_id(key, work)] or matches
     by_owner = {make_owner_key(work.owner): work for work in sorted(matches, key=_rank_by_last_run)}
     predecessor = require_unique(
-        pick_meant(by_owner, person),
+        pick_by_owner(by_owner, person),
         key,
         what="deployments and arrays",
-        spell=lambda work: full_name(work.owner, work.name),
+        spell=lambda work: format_qualified_name(work.owner, work.name),
     )
     if predecessor is None:
         missing = not_found("deployment or array", key)

@@ -9,7 +9,7 @@ from rest_framework import serializers, viewsets
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.lifecycle.change.rules.standing import Standing
 from deployments.lifecycle.change.selectors import entries_of, listed, may_read, versions_visible_to
 from deployments.models import Version
@@ -75,7 +75,7 @@ class VersionViewSet(viewsets.ReadOnlyModelViewSet[Version]):
 
     def get_queryset(self) -> QuerySet[Version]:
         """Return the versions that the caller may see."""
-        return listed(versions_visible_to(identity_of(self.request)))
+        return listed(versions_visible_to(get_caller_identity(self.request)))
 
     def get_serializer_class(self) -> type[serializers.BaseSerializer[Any]]:
         """Return the serializer of a list or of one version."""
@@ -88,6 +88,6 @@ class VersionViewSet(viewsets.ReadOnlyModelViewSet[Version]):
     def retrieve(self, request: Request, *args: Any, **kwargs: Any) -> Response:
         """Return a version with its ensemble."""
         row = self.get_object()
-        readable = may_read(identity_of(request), row)
+        readable = may_read(get_caller_identity(request), row)
         documents = {name: getattr(row, name) if readable else None for name in ("source", "ensemble")}
         return Response(VersionSerializer(entries_of([row])[0]).data | documents)

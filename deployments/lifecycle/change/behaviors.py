@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.given import Given, read_given

@@ -12,7 +12,7 @@ from functools import cached_property, partial
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.services import bound_to
+from capabilities.services import get_scoped_deployment_id
 from deployments.lifecycle.change.rules.reach import Kind, Thing, images_of, open_to_all, reach_of, unclear
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import Deployment
@@ -29,7 +29,7 @@ from node.models import Volume
 
 def is_guest(deployment: Deployment, author: Identity) -> bool:
     """Say whether an author has rights to this deployment, but not to all that its owner has."""
-    return author.pk != deployment.owner_id or bool(bound_to(author))
+    return author.pk != deployment.owner_id or bool(get_scoped_deployment_id(author))
 
 
 def files_hand_over(deployment: Deployment, author: Identity, ensemble: Ensemble) -> None:
@@ -106,7 +106,7 @@ class Bounds:
                 theirs = usable_by(self._author).found.get(thing.name)
                 usable = usable_by(self._owner, NameOwners.parse(self._deployment.name_owners))
                 shared = theirs is not None and theirs == usable.found.get(thing.name)
-                return shared and not bound_to(self._author)
+                return shared and not get_scoped_deployment_id(self._author)
             case Kind.VOLUME:
                 return self._new_volume(thing)
             case Kind.DATASET:
@@ -126,7 +126,8 @@ class Bounds:
         ):
             return True
         return (
-            not bound_to(self._author) and mountable_by(self._author).filter(versions__digest=digest).exists()
+            not get_scoped_deployment_id(self._author)
+            and mountable_by(self._author).filter(versions__digest=digest).exists()
         )
 
     def _new_volume(self, thing: Thing) -> bool:

@@ -12,11 +12,11 @@ from uuid import UUID
 from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
-from capabilities.paging import under
-from capabilities.people.naming import full_name, owner_called
+from capabilities.paging import prefix_related_fields
+from capabilities.people.naming import find_owner_filter, format_qualified_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to
+from capabilities.services import get_scoped_deployment_id
 from deployments.lifecycle.change.rules.difference import Difference, Item, difference
 from deployments.lifecycle.change.rules.standing import Standing, standing
 from deployments.lifecycle.content.files import files_changed
@@ -76,7 +76,9 @@ def versions_visible_to(identity: Identity) -> QuerySet[Version]:
 
 def listed(versions: QuerySet[Version]) -> QuerySet[Version]:
     """Return versions as `entries_of` needs them, without their documents."""
-    return versions.select_related("deployment").defer(*_LONG, *under("deployment", DOCUMENTS))
+    return versions.select_related("deployment").defer(
+        *_LONG, *prefix_related_fields("deployment", DOCUMENTS)
+    )
 
 
 def entries_of(versions: Iterable[Version]) -> list[Entry]:
@@ -115,7 +117,9 @@ def course_of(deployment: Deployment) -> Course | None:
 
 def _updates() -> QuerySet[Update]:
     rows = Update.objects.select_related("version", "previous", "failed")
-    return rows.defer(*under("version", _LONG), *under("previous", _LONG), "failed__spec")
+    return rows.defer(
+        *prefix_related_fields("version", _LONG), *prefix_related_fields("previous", _LONG), "failed__spec"
+    )
 
 
 def _course(row: Update) -> Course:
@@ -207,11 +211,11 @@ def applied_to(identity: Identity, name: str, to: str) -> Deployment | None:
     visible, (owner, slash, _) = visible_to(identity), name.partition("/")
     by_id = len(name) >= ID_SHORT and visible.filter(pk__startswith=name).exists()
     own = visible.filter(owner=identity, name=name, site="").exists()
-    if own or by_id or bound_to(identity) or (slash and owner_called(owner)):
+    if own or by_id or get_scoped_deployment_id(identity) or (slash and find_owner_filter(owner)):
         return deployment_get(identity, name, to)
     for other in visible.filter(shared_with(identity), name=name).select_related("owner")[:SHOWN]:
         if not lacks_on(identity, other, to):
-            whole = full_name(other.owner, name)
+            whole = format_qualified_name(other.owner, name)
             hint = f"--name {whole} changes that one; {DMS} deploy creates one of your own"
             raise Refusal("ambiguous", f"{whole} is shared with you", status=409, hint=hint)
     return None

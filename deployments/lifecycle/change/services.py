@@ -9,7 +9,7 @@ from datetime import datetime
 from django.db import transaction
 
 from capabilities.models import Identity
-from capabilities.rules.full_disk import demand_room
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import gate
@@ -131,7 +131,7 @@ def change_apply(
 
     Raise Refusal if the wanted version is no longer the one that the change was checked against, or is not `base`.
     """
-    demand_room()
+    require_free_disk()
     author, ensemble = change.author, change.ensemble
     with transaction.atomic():
         deployment = lock(change.deployment)

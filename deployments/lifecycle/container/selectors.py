@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.db.models import Q, QuerySet
 
-from capabilities.people.naming import called
+from capabilities.people.naming import filter_by_owned_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.lifecycle.container.messages import ContainerItem
@@ -94,7 +94,9 @@ def find(call: Call, key: str, executor: str = "") -> Allocation:
         own = Q(name=key) | Q(allocations__in=Allocation.objects.filter(_named(key)))
         if visible_to(call.invoker).filter(own, owner=call.invoker).exists():
             rows = rows.filter(owner=call.invoker)
-        matches = list(called(rows, call.invoker, key, what="containers", named=_named)[: SHOWN + 1])
+        matches = list(
+            filter_by_owned_name(rows, call.invoker, key, what="containers", name_filter=_named)[: SHOWN + 1]
+        )
     if len(matches) > 1:
         ids = ", ".join(row.execution_id for row in matches[:SHOWN])
         raise Refusal(

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from capabilities.connections import disconnect
+from capabilities.connections import close_database_connection
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
@@ -115,7 +115,7 @@ class Tags:
         asked = Workload(image=tag, registry_login=login_for(spec.workload, tag))
         if names := named_in(asked):
             asked = filled(asked, {name: value.data for name, value in values_of(self._owner, names).items()})
-        disconnect()
+        close_database_connection()
         try:
             if OUTSIDE.digest is None or not DIGEST.fullmatch(digest := OUTSIDE.digest(asked)):
                 raise Refusal("tag_unknown", "the container engine of this site does not tell")

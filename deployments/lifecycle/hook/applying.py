@@ -14,10 +14,10 @@ from django.db import transaction
 from django.db.models import F, QuerySet
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import audit
+from capabilities.services import record_audit_entry
 from deployments.lifecycle.change.outlook import demand_price_agreed
 from deployments.lifecycle.change.selectors import UPDATE
 from deployments.lifecycle.change.services import change_apply, lock
@@ -68,10 +68,10 @@ def hook_apply(hook_id: int) -> None:
         _give_back(hook, calls)
     except Refusal as refusal:
         if refusal.code in PASSING and newest.tries + 1 < NUMBERS.hook_tries:
-            calls.update(state=State.WAITING, reason=refusal.told, due_at=timezone.now() + pause)
+            calls.update(state=State.WAITING, reason=refusal.detail_with_hint, due_at=timezone.now() + pause)
             announce(hook.deployment)
         else:
-            _fail(hook, calls, newest, refusal.told)
+            _fail(hook, calls, newest, refusal.detail_with_hint)
 
 
 def _applied(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
@@ -142,7 +142,7 @@ def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: str) 
 
 
 def _audit(hook: Hook, call: HookCall, outcome: str, reason: str = "") -> None:
-    audit(
+    record_audit_entry(
         actor=hook.maker.did,
         path=UPDATE,
         outcome=outcome,

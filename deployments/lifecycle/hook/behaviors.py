@@ -6,7 +6,7 @@ from datetime import datetime
 
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.hook.selectors import HOOK, addresses_of, held_by, void_of
 from deployments.lifecycle.hook.services import hook_remove, hook_set
 from deployments.messages import DeploymentRequest

@@ -7,8 +7,8 @@ from typing import Final
 
 from django.db import transaction
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import secret_digest
 from deployments.lifecycle.hook.rules import Event

@@ -10,7 +10,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import bound_to, scope_of
+from capabilities.services import get_api_scope, get_scoped_deployment_id
 from deployments.access.open.rules import secret_digest
 from deployments.access.sharing.checks import capability_refused
 from deployments.lifecycle.change.selectors import UPDATE
@@ -35,7 +35,7 @@ def hook_set(
     With `renew`, the deployment must have a hook, whose calls stay; without it, it must have none.
     """
     _refuse_maker(deployment, by)
-    secret, scope = secrets.token_hex(32), scope_of(by)
+    secret, scope = secrets.token_hex(32), get_api_scope(by)
     repositories = addresses_of(deployment)
     with transaction.atomic():
         hook = Hook.objects.filter(deployment=lock(deployment)).first()
@@ -69,7 +69,7 @@ def _refuse_maker(deployment: Deployment, by: Identity) -> None:
         raise Refusal("no_hook_possible", text, status=409, hint="only a deployment of its own has a hook")
     if refusal := capability_refused(by, UPDATE):
         raise refusal
-    if by.user_id is None or bound_to(by):
+    if by.user_id is None or get_scoped_deployment_id(by):
         text = "a hook acts with all rights of an account of this site"
         hint = "log in as a person, without a token for one deployment"
         raise Refusal("not_authorized", text, status=403, hint=hint)

@@ -7,7 +7,7 @@ from django.utils import timezone
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt
 
-from capabilities.caller import address_of
+from capabilities.caller import get_caller_address
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.hook.calls import call_take, hook_at
 from deployments.lifecycle.hook.rules import event_of
@@ -24,7 +24,7 @@ def hook_called(request: HttpRequest, secret: str) -> HttpResponse:
         hook = hook_at(secret)
         # Unlike `body`, `read` has no limit of Django's. `BodyLimit` has applied that of a hook.
         event = event_of({name.lower(): value for name, value in request.headers.items()}, request.read())
-        call = call_take(hook, event, remote_addr=address_of(request), now=timezone.now())
+        call = call_take(hook, event, remote_addr=get_caller_address(request), now=timezone.now())
     except Refusal as refusal:
         return _refused(refusal, {})
     answer = {"call": call.pk, "state": call.state, "reason": call.reason}
@@ -33,4 +33,4 @@ def hook_called(request: HttpRequest, secret: str) -> HttpResponse:
 
 def _refused(refusal: Refusal, headers: dict[str, str]) -> JsonResponse:
     kind = "application/problem+json"
-    return JsonResponse(refusal.problem(), status=refusal.status, content_type=kind, headers=headers)
+    return JsonResponse(refusal.to_problem(), status=refusal.status, content_type=kind, headers=headers)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from pydantic import Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments import gate
 from deployments.lifecycle.move.services import Route, deployment_move, route_of
 from deployments.messages import AGREED_SAYS, DeploymentRequest

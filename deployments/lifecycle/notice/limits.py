@@ -8,8 +8,8 @@ from typing import Final
 
 from django.db.models import QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.lifecycle.notice import rules
 from deployments.lifecycle.notice.watching import seen_since
 from deployments.lifecycle.version.selectors import ensemble_in

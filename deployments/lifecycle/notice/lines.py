@@ -14,8 +14,8 @@ from typing import Final
 from django.db import transaction
 from django.db.models import QuerySet
 
-from capabilities.paging import under
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.paging import prefix_related_fields
 from deployments.lifecycle.notice import rules
 from deployments.lifecycle.notice.rules import CALM, Failure
 from deployments.lifecycle.notice.watching import seen_since
@@ -60,7 +60,9 @@ def line_tell(key: int) -> None:
         if not rows.filter(untold=True).update(untold=None):
             return
         joined = rows.select_related("deployment__owner", "allocation")
-        line = joined.defer(*under("deployment", ("demand", "metadata")), "allocation__spec").get()
+        line = joined.defer(
+            *prefix_related_fields("deployment", ("demand", "metadata")), "allocation__spec"
+        ).get()
         deployment = line.deployment
         told = _of_run(line) if deployment.series else JUDGES[News(line.news or "")](line)
         if told is None or deployment.delete_wanted or seen_since(line.at, [deployment.pk]):

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.placement.quota.rules import KINDS, Amounts, Kind, Limits
 from deployments.rules.failures import Cause, explain
 

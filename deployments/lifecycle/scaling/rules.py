@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import AutoscaleSpec
 
 # Copies carry so much more than their target before another one comes. A load near the border then changes nothing.

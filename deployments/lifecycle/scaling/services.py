@@ -8,7 +8,7 @@ from datetime import datetime
 from django.core.cache import cache
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments import gate
 from deployments.access.open.cordons import read_cordons, write_cordons

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.cordons import read_cordons, write_cordons
 from deployments.access.open.traffic import INTERVAL_S, find_busy_instances
 from deployments.lifecycle.version.selectors import ensemble_now

@@ -7,7 +7,7 @@ from typing import Final
 
 from django.db.models import Q
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.schedule.hours import hours_keep
 from deployments.lifecycle.schedule.rules import CORRECTION
 from deployments.lifecycle.schedule.runs import run_start, runs_note

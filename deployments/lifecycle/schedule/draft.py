@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from capabilities.models import Identity
-from capabilities.rules.full_disk import demand_room
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
 from deployments import gate
@@ -43,7 +43,7 @@ class Draft:
 
 def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: str, now: datetime) -> Draft:
     """Return the schedule that a request asks for; raise Refusal if it could never run."""
-    demand_room()
+    require_free_disk()
     path = checks.RUN if asked.one_off else checks.NEW
     if not authorize(owner, path).allowed:
         text = f"{owner} may not invoke {path}, as each run would"

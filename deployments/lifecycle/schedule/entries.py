@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.schedule.messages import RunEntry, ScheduleEntry
 from deployments.lifecycle.schedule.selectors import last_runs
 from deployments.models import Schedule, ScheduleRun

@@ -82,7 +82,7 @@ def _open(schedule: Schedule, service: Deployment, due_at: datetime, now: dateti
         try:
             _start(schedule, service, now)
         except Refusal as refusal:
-            state, reason = RunState.REFUSED, refusal.told
+            state, reason = RunState.REFUSED, refusal.detail_with_hint
             checks.refusal_tell(schedule, refusal)
     ScheduleRun.objects.update_or_create(
         schedule=schedule, due_at=due_at, asked_by="", defaults={"state": state, "reason": reason}

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from itertools import islice
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import RunState
 from deployments.spec.ensemble.model import AllocationType, Ensemble, IfMissed, IfRunning, Timing

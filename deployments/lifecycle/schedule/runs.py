@@ -13,7 +13,7 @@ from typing import Final
 from django.db import transaction
 from django.db.models import Q
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import WAKING
 from deployments.access.sharing.teams import demand_rights
@@ -96,7 +96,7 @@ def run_start(key: str, now: datetime) -> None:
         with transaction.atomic():
             if refusal.code == WAKING:
                 unchanged.update(reason=refusal.detail)
-            elif unchanged.update(state=RunState.REFUSED, reason=refusal.told):
+            elif unchanged.update(state=RunState.REFUSED, reason=refusal.detail_with_hint):
                 checks.refusal_tell(schedule, refusal)
     checks.schedule_announce(schedule)
 

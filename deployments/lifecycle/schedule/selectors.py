@@ -9,11 +9,11 @@ from django.db.models import F, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
 from capabilities.models import Identity
-from capabilities.people.naming import called, require_unique
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.people.naming import filter_by_owned_name, require_unique
+from capabilities.people.services import describe_team_denial, list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to, sees_all
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.models import PAUSED, Deployment, Schedule, ScheduleRun
 from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
@@ -23,12 +23,12 @@ _RUN_READS = ("status", "outcome", "reason", "queued_at", "running_at", "complet
 
 def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
     """Return the schedules of an identity and its teams, or all, and the hours of the deployments that it sees."""
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         plain = Q(pk__in=())
-    elif sees_all(identity):
+    elif can_see_all_deployments(identity):
         plain = Q(service=None)
     else:
-        plain = Q(service=None) & (Q(owner=identity) | Q(team__in=team_ids(identity)))
+        plain = Q(service=None) & (Q(owner=identity) | Q(team__in=list_team_ids(identity)))
     with_hours = visible_to(identity).filter(pk__in=Schedule.objects.exclude(service=None).values("service"))
     return Schedule.objects.filter(plain | Q(service__in=with_hours)).select_related(
         "owner", "team__organisation"
@@ -47,7 +47,7 @@ def schedule_get(identity: Identity, key: str, to: str) -> Schedule:
     found = rows.filter(Q(pk=key) | Q(service=key)).first()
     if found is None:
         # Several deployments with hours may have one name. Those that have ended count last.
-        named = called(rows, identity, key, what="schedules").order_by("created_at")
+        named = filter_by_owned_name(rows, identity, key, what="schedules").order_by("created_at")
         active = named.filter(pk__in=schedules_listed_for(identity).values("pk"))
         found = require_unique(active, key, what="schedules", spell=lambda row: row.pk) or named.last()
     if found is None:
@@ -63,11 +63,11 @@ def schedule_get(identity: Identity, key: str, to: str) -> Schedule:
 
 def lacks(identity: Identity, schedule: Schedule, path: str) -> str:
     """Return why an identity may not invoke `path` on a schedule that it sees; empty if it may."""
-    if schedule.owner_id == identity.pk or sees_all(identity):
+    if schedule.owner_id == identity.pk or can_see_all_deployments(identity):
         return ""
     if schedule.service is not None:
         return lacks_on(identity, schedule.service, path)
-    return team_lacks(identity, schedule.team_id or 0, path)
+    return describe_team_denial(identity, schedule.team_id or 0, path)
 
 
 def running_of(schedule: Schedule) -> QuerySet[Deployment]:

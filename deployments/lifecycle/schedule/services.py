@@ -7,8 +7,8 @@ from datetime import datetime
 
 from django.db import transaction
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.access.sharing.teams import team_set

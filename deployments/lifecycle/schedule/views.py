@@ -11,7 +11,7 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.lifecycle.schedule.entries import ALL_RUNS, entries_of
@@ -37,7 +37,7 @@ TIMES = ("when", "time_zone", "if_running", "if_missed")
 def schedule_list(request: HttpRequest) -> HttpResponse:
     """Show the schedules that the person may see."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     page = Paginator(schedules_listed_for(identity), PAGE_ROWS).get_page(request.GET.get("page"))
     context = {
         "page": page,
@@ -56,7 +56,7 @@ def schedule_page(request: HttpRequest, pk: str) -> HttpResponse:
 
 def _page(request: HttpRequest, pk: str, fault: Refusal | None = None) -> HttpResponse:
     demand(request, INFO)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     row = get_object_or_404(schedules_visible_to(identity), pk=pk)
     if why := lacks(identity, row, INFO):
         raise PermissionDenied(why)
@@ -81,7 +81,7 @@ def _page(request: HttpRequest, pk: str, fault: Refusal | None = None) -> HttpRe
 @login_required
 def schedule_act(request: HttpRequest, pk: str) -> HttpResponse:
     """Run, pause, resume, change or delete a schedule."""
-    row = get_object_or_404(schedules_visible_to(identity_of(request)), pk=pk)
+    row = get_object_or_404(schedules_visible_to(get_caller_identity(request)), pk=pk)
     act = request.POST.get("act", "")
     with refusals_told(request):
         if act not in DONE:

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from django.db.models import F
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.usage import Point, rates
 from deployments.lifecycle.sleep.rules import Activity
 from deployments.lifecycle.version.selectors import sleep_after_s

@@ -9,7 +9,7 @@ from django.core.cache import cache
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.selectors import find_deployments_with_ssh_commands
 from deployments.access.open.rules import WAKING
@@ -155,7 +155,7 @@ def deployment_wake(deployment_id: str, by: str) -> None:
                 Kind.FAILED,
                 key=key,
                 title=title,
-                text=refusal.told,
+                text=refusal.detail_with_hint,
                 path=page_of(deployment_id),
             )
     if why:

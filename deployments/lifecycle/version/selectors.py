@@ -9,7 +9,7 @@ from uuid import UUID
 from django.db.models import F, Q, QuerySet, Window
 from django.db.models.functions import RowNumber
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, Status, UpdateState

@@ -38,7 +38,7 @@ def archive_answer(array: Array, identity: Identity) -> HttpResponseBase:
     if refusal := check(identity):
         raise refusal
     left = threading.Event()
-    chunks = Followed(gathered(_entries(array, left.is_set)), left, DOWNLOADS.take((identity.pk,)))
+    chunks = Followed(gathered(_entries(array, left.is_set)), left, DOWNLOADS.acquire((identity.pk,)))
     response = CheckedStream(chunks, check=check, content_type="application/x-tar")
     name = f"{slugify(array.name) or 'array'}.tar"
     response.headers["Content-Disposition"] = content_disposition_header(True, name) or ""

@@ -13,7 +13,7 @@ from django.urls.converters import StringConverter
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.lifecycle.allocation.logs import LOGS
@@ -50,7 +50,7 @@ register_converter(KeyConverter, "array")
 def array_page(request: HttpRequest, array: str) -> HttpResponse:
     """Show the progress of an array, and a page of its tasks."""
     demand(request, INFO)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     lines = array_lines(arrays_visible_to(identity).filter(pk=array).defer(None).select_related("team"))
     if not lines:
         raise Http404("no such array")
@@ -69,7 +69,7 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
 
 
 def _array(request: HttpRequest, key: str) -> Array:
-    return get_object_or_404(arrays_visible_to(identity_of(request)), pk=key)
+    return get_object_or_404(arrays_visible_to(get_caller_identity(request)), pk=key)
 
 
 @require_safe
@@ -78,7 +78,7 @@ def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
     """Download the logs and results of the tasks."""
     demand(request, LOGS, EXEC)
     with refusals_told(request):
-        return archive_answer(_array(request, array), identity_of(request))
+        return archive_answer(_array(request, array), get_caller_identity(request))
     return redirect("array", array)
 
 
@@ -101,9 +101,9 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
     try:
         again = invoke(request, RETRY, {"ID": it.pk, "Agreed": bool(request.POST.get("agreed"))})["Again"]
     except Refusal as refusal:
-        if refusal.code == ABOVE_LIMIT and it.owner_id == identity_of(request).pk:
+        if refusal.code == ABOVE_LIMIT and it.owner_id == get_caller_identity(request).pk:
             return render(request, "deployments/array/price.html", {"it": it, "question": refusal.detail})
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
     else:
         messages.info(request, f"{it.name} runs {count(again, 'task')} again.")
     return redirect("array", array)

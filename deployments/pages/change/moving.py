@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.update.changes import running_on
 from deployments.pages.change.views import allowed
@@ -28,12 +28,12 @@ SITES_SHOWN = 200
 def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the form. A POST says what would move, or with `move` begins that."""
     deployment, form = allowed(request, pk, MOVE), request.POST
-    sites = peers_visible_to(identity_of(request)).filter(blocked_at=None).order_by("name")
+    sites = peers_visible_to(get_caller_identity(request)).filter(blocked_at=None).order_by("name")
     context: dict[str, object] = {
         "it": deployment,
         "head": Head(request, deployment, "settings", alone=True),
         "places": sorted(running_on(deployment).items()),
-        "machines": nodes_visible_to(identity_of(request)).filter(left_at=None).order_by("name"),
+        "machines": nodes_visible_to(get_caller_identity(request)).filter(left_at=None).order_by("name"),
         "sites": sites[:SITES_SHOWN],
         "to": form.get("to", ""),
         "chosen": form.getlist("node"),
@@ -52,7 +52,7 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
                 return redirect("deployment", pk=pk)
         except Refusal as refusal:
             status = refusal.status
-            if refusal.code == CONSENT_NEEDED and deployment.owner_id == identity_of(request).pk:
+            if refusal.code == CONSENT_NEEDED and deployment.owner_id == get_caller_identity(request).pk:
                 context["consent"] = refusal.members["consent"]
             else:
                 context["question" if refusal.code == ABOVE_LIMIT else "refusal"] = refusal

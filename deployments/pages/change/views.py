@@ -10,7 +10,7 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.change import selectors
 from deployments.lifecycle.change.messages import NUMBER_MAX, ChangePlanResponse
@@ -40,7 +40,7 @@ RECENT_SHOWN = 5
 def allowed(request: HttpRequest, pk: str, path: str) -> Deployment:
     """Return a deployment of this site on which the person may invoke the behavior `path`."""
     demand(request, path)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     deployment = get_object_or_404(visible_to(identity).filter(site=""), pk=pk)
     if why := lacks_on(identity, deployment, path):
         raise PermissionDenied(f"You may not do this with {deployment.name}: {why}.")
@@ -105,7 +105,7 @@ def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpRespo
 @login_required
 def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
     """Promote or cancel the update that the page has shown."""
-    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     act, shown = request.POST.get("act", ""), _number(request.POST.get("version"))
     with refusals_told(request):
         if act not in UPDATE_ACTS:
@@ -124,7 +124,7 @@ def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the history, and the difference between two versions; by default, what the wanted one has changed."""
-    deployment, identity = allowed(request, pk, HISTORY), identity_of(request)
+    deployment, identity = allowed(request, pk, HISTORY), get_caller_identity(request)
     demand(request, DIFFERENCE)
     versions = deployment.versions.order_by("-number")
     page = Paginator(selectors.listed(versions), VERSIONS_SHOWN).get_page(request.GET.get("page"))
@@ -197,7 +197,7 @@ def _review(
         "entries": selectors.entries_of(recent),
         "refusal": None if told else refusal,
         "sent": request.POST,
-        "consent": plan.consent if deployment.owner_id == identity_of(request).pk else None,
+        "consent": plan.consent if deployment.owner_id == get_caller_identity(request).pk else None,
     }
     return render(
         request, "deployments/change/review.html", context, status=refusal.status if refusal else 200

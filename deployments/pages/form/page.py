@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 from django.http import HttpRequest
 from django.utils import timezone
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.teams import own_teams
 from deployments.lifecycle.schedule.rules import CHOICES, in_zone, recurrence_of
@@ -88,7 +88,7 @@ class Row:
 
 def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
     """Return the summary, the sizes and the machines. `asks`: other sites may be asked, which takes time."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     context: dict[str, object] = {
         "asked": draft,
         "options": options,
@@ -140,7 +140,7 @@ def _foreseen(options: Options) -> dict[str, object]:
 
 def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
     """Return the context of the whole page; see `answers` for `asks`."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     tiles = _tiles(draft)
     usable = sorted({row.full_name for row in usable_by(identity).found.values()})
     context: dict[str, object] = {

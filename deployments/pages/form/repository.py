@@ -9,8 +9,8 @@ from typing import Final
 
 from django.http import HttpRequest
 
-from capabilities.caller import identity_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.caller import get_caller_identity
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import NAMES
 from deployments.spec.formats.entries import FILE, FOLDER
@@ -28,7 +28,7 @@ class Checkout:
 
     def __init__(self, request: HttpRequest, repository: Repository) -> None:
         self._request, self._repository = request, repository
-        self._store, self._digest = store_of(identity_of(request)), self._fetched(".")
+        self._store, self._digest = store_of(get_caller_identity(request)), self._fetched(".")
         entries = self._store.entries(self._digest)
         self._entries = {posixpath.normpath(one.path.decode(errors="replace")): one for one in entries}
 

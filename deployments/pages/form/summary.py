@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import team_get
+from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
 from deployments.given import read_given
 from deployments.pages.editor import translated
@@ -138,7 +138,7 @@ class Planner:
 
     def __post_init__(self) -> None:
         with suppress(Refusal):  # "Deploy" says what is wrong with the team
-            self._team = team_get(self.owner, self.options.team) if self.options.team else None
+            self._team = get_visible_team(self.owner, self.options.team) if self.options.team else None
         self.own_only = allowed_sites_for(
             self.owner, Machines.ACCEPTED, self._team.pk if self._team else None
         ).own_only

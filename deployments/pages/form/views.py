@@ -12,7 +12,7 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_POST
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.rules import after_members
 from deployments.lifecycle.schedule.rules import same_times
@@ -58,9 +58,9 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
         return _begin(request)
     form = request.POST
     try:
-        draft = posted(identity_of(request), form)
+        draft = posted(get_caller_identity(request), form)
     except Refusal as refusal:
-        messages.error(request, refusal.told)
+        messages.error(request, refusal.detail_with_hint)
         return redirect(request.path)
     try:
         draft = _with_new_secret(request, draft)
@@ -79,9 +79,9 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
 def deployment_summary(request: HttpRequest) -> HttpResponse:
     """Return the parts of the page that answer the form as it is now."""
     try:
-        draft = posted(identity_of(request), request.POST)
+        draft = posted(get_caller_identity(request), request.POST)
     except Refusal as refusal:
-        return HttpResponse(refusal.told, status=refusal.status, content_type="text/plain")
+        return HttpResponse(refusal.detail_with_hint, status=refusal.status, content_type="text/plain")
     return render(
         request, "deployments/form/answers.html", answers(request, draft, _options(request), asks=True)
     )
@@ -109,7 +109,9 @@ def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[
         return {}
     names = sorted(names_in(parsed.ensemble))
     found = []
-    for reason in secrets_missing(identity_of(request), {name: [name] for name in names}) if names else ():
+    for reason in (
+        secrets_missing(get_caller_identity(request), {name: [name] for name in names}) if names else ()
+    ):
         line = source[: source.find(reason.path)].count("\n") + 1
         # This page needs no command to make a secret.
         hint = re.sub("set it: .*", 'add it under "Secrets"', reason.hint)
@@ -118,7 +120,7 @@ def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[
 
 
 def _begin(request: HttpRequest) -> HttpResponse:
-    query, identity = request.GET, identity_of(request)
+    query, identity = request.GET, get_caller_identity(request)
     draft = begun(identity, query.get("template", "")).on(query.get("on", ""))
     if again := query.get("again"):
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
@@ -166,8 +168,8 @@ def _begin(request: HttpRequest) -> HttpResponse:
 
 def _of_schedule(request: HttpRequest, draft: Draft, key: str) -> HttpResponse:
     """Show the ensemble of one of the person's schedules, to replace it. Times that its text has stay there."""
-    row = get_object_or_404(identity_of(request).schedules.filter(service=None, one_off={}), pk=key)
-    fields, written = in_fields(identity_of(request), row.source), parse(row.source).ensemble
+    row = get_object_or_404(get_caller_identity(request).schedules.filter(service=None, one_off={}), pk=key)
+    fields, written = in_fields(get_caller_identity(request), row.source), parse(row.source).ensemble
     draft = fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
     options = Options(
         name=row.name,
@@ -217,7 +219,7 @@ def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
         return draft
     if not (name and value):
         raise Refusal("invalid_request", "a secret needs a name and a value", status=422)
-    known = usable_by(identity_of(request)).found.get(name)
+    known = usable_by(get_caller_identity(request)).found.get(name)
     if known and not known.team_id:
         hint = "choose it here, or change its value on the page Secrets"
         raise Refusal("secret_exists", f"you have a secret {name} already", status=409, hint=hint)
@@ -261,7 +263,7 @@ def _payload(request: HttpRequest, draft: Draft) -> dict[str, object]:
 def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
     try:
         payload = _payload(request, draft)
-        give_posted(request, identity_of(request))
+        give_posted(request, get_caller_identity(request))
         accept_posted(request)
         options = _options(request)
         if options.times or has_schedule(str(payload["Ensemble"])):
@@ -306,7 +308,7 @@ def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> H
 
 
 def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     try:
         give_posted(request, identity)
         answer = invoke(request, PLAN, _payload(request, draft))
@@ -322,7 +324,11 @@ def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
 
 def _refused(request: HttpRequest, draft: Draft, refusal: Refusal) -> HttpResponse:
     source = "" if draft.fault else draft.source()
-    lacking = lacking_in_text(request, source, identity_of(request)) if refusal.code == "confinement" else []
+    lacking = (
+        lacking_in_text(request, source, get_caller_identity(request))
+        if refusal.code == "confinement"
+        else []
+    )
     problems = [] if draft.fault else problems_of(source, refusal)
     return _shown(request, draft, status=refusal.status, refusal=refusal, problems=problems, lacking=lacking)
 

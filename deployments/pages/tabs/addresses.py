@@ -22,7 +22,7 @@ from django.urls.converters import StringConverter
 from django.utils.text import slugify
 from django.views.decorators.http import require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
@@ -105,7 +105,7 @@ def by_id(tail: str, view: View, route: str) -> URLPattern:
 
 def _target(request: HttpRequest, key: str, route: str, *more: object, looks: bool) -> str:
     """Return the address to which a request is led; empty if it stays."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     if not invocation.may(identity, INFO):
         return ""
     whole = request.path.removeprefix(reverse("deployments")).strip("/")
@@ -133,7 +133,7 @@ def by_name(tail: str, view: View, route: str) -> URLPattern:
     def page(request: HttpRequest, owner: str, name: str, **more: object) -> HttpResponse:
         demand(request, INFO)
         try:
-            found = _named(identity_of(request), owner, name)
+            found = _named(get_caller_identity(request), owner, name)
         except Refusal as refusal:
             return _unclear(request, refusal)
         return view(request, found.pk, **more)
@@ -145,7 +145,7 @@ def _unclear(request: HttpRequest, refusal: Refusal) -> HttpResponse:
     """Lead to the list if a name may mean several deployments."""
     if refusal.code == "not_found":
         raise Http404(refusal.detail) from refusal
-    messages.error(request, refusal.told)
+    messages.error(request, refusal.detail_with_hint)
     return redirect("deployments")
 
 

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from django.http import HttpRequest
 from django.urls import reverse
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.services import is_root
 from deployments.access.open.selectors import Publication, publications_of
@@ -129,7 +129,7 @@ class Head:
         self, request: HttpRequest, deployment: Deployment, tab: str, *, alone: bool = False
     ) -> None:
         self.request, self.deployment, self.tab, self.alone = request, deployment, tab, alone
-        self.identity = identity_of(request)
+        self.identity = get_caller_identity(request)
         self.page = DeploymentPage(deployment, request.GET.dict())
         self.may = Rights.of(self.identity, deployment)
         self.addresses = addresses_of(self.identity, deployment)

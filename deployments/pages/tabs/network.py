@@ -12,7 +12,7 @@ from django.shortcuts import get_object_or_404, redirect
 from django.urls import reverse
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.access.subnet.clients.behaviors import entries_of
 from deployments.access.subnet.clients.rules import CLIENT, NO_KEY
 from deployments.access.subnet.clients.selectors import clients_shown
@@ -49,7 +49,7 @@ def network(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def connect(request: HttpRequest, pk: str) -> HttpResponse:
     """Add a computer by its public key, and lead to its configuration."""
-    get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     address, form = reverse("deployment-network", args=[pk]), request.POST
     with refusals_told(request):
         asked = {"PublicKey": form.get("public_key", ""), "Name": form.get("name", "").strip()}
@@ -62,7 +62,7 @@ def connect(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def disconnect(request: HttpRequest, pk: str) -> HttpResponse:
     """Take a computer out of the network."""
-    get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         invoke(request, f"{CLIENT}/end", {"ID": pk, "Client": request.POST.get("computer", "")})
         messages.info(request, "The computer is disconnected.")

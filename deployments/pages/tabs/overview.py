@@ -10,7 +10,7 @@ from typing import Final
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.selectors import CURRENT_TURNS
 from deployments.lifecycle.version.selectors import ensemble_now, readable
 from deployments.models import Allocation, AllocationSample, DeploymentEvent

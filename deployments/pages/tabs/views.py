@@ -14,7 +14,7 @@ from django.utils import timezone
 from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods, require_safe
 
-from capabilities.caller import address_of, identity_of
+from capabilities.caller import get_caller_address, get_caller_identity
 from deployments.access.browse.services import Browsed
 from deployments.access.browse.views import files_page
 from deployments.access.exec.rules import SSH_SUFFIX
@@ -49,7 +49,7 @@ HOOK_CALLS_SHOWN = 20
 def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
     """Return the head of a tab of a deployment on which the person may invoke `paths`."""
     demand(request, INFO, *paths)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     rows = visible_to(identity).select_related("owner", "orchestrator", "team__organisation")
     deployment: Deployment = get_object_or_404(rows, pk=pk)
     for path in paths:
@@ -165,7 +165,7 @@ def first_files(request: HttpRequest, pk: str) -> HttpResponse:
 @ensure_csrf_cookie
 def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     """Show a terminal in the allocation to people who may run commands there."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     found = allocation_or_404(identity, pk, allocation)
     deployment = found.deployment
     if not invocation.may(identity, EXEC):
@@ -200,14 +200,16 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
 @ensure_csrf_cookie
 def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     """Show the files of an allocation, and change them."""
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     found = allocation_or_404(identity, pk, allocation)
     deployment = found.deployment
     if not invocation.may(identity, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see files")
     if why := lacks_on(identity, deployment, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see these files: {why}")
-    place = Browsed(allocation=found, identity=identity, source="web", remote_addr=address_of(request))
+    place = Browsed(
+        allocation=found, identity=identity, source="web", remote_addr=get_caller_address(request)
+    )
     return files_page(
         request,
         place,

@@ -8,8 +8,8 @@ from typing import ClassVar
 from django.db.models import Q, QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
-from capabilities.services import bound_to, sees_all
+from capabilities.caller import get_caller_identity
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules.documents import AnswerDocument, RequestDocument, WaveDocument
 from deployments.placement.bids.rules.request import OutdatedThere
@@ -97,7 +97,7 @@ class BidRequestViewSet(viewsets.ReadOnlyModelViewSet[BidRequest]):
 
     def get_queryset(self) -> QuerySet[BidRequest]:
         """Return the bid requests that the caller may see."""
-        return bid_requests_visible_to(identity_of(self.request))
+        return bid_requests_visible_to(get_caller_identity(self.request))
 
 
 class BidViewSet(viewsets.ReadOnlyModelViewSet[Bid]):
@@ -119,8 +119,8 @@ class BidViewSet(viewsets.ReadOnlyModelViewSet[Bid]):
 
     def get_queryset(self) -> QuerySet[Bid]:
         """Return the bids that the caller may see."""
-        identity = identity_of(self.request)
+        identity = get_caller_identity(self.request)
         mine = Q(request__deployment__in=visible_to(identity).values("pk"))
-        whole = sees_all(identity) and not bound_to(identity)
+        whole = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
         rows = Bid.objects.select_related("request", "node")
         return rows.filter(mine | Q(request__deployment=None) if whole else mine)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import require_level, team_get
+from capabilities.people.services import get_visible_team, require_membership_level
 from capabilities.services import is_root
 from deployments.models import OwnMachinesRule
 from deployments.placement.consent.selectors import accepted_by
@@ -82,9 +82,9 @@ def consent_accept(call: Call, request: AcceptSiteRequest) -> ConsentResponse:
 )
 def consent_own(call: Call, request: OwnMachinesRequest) -> ConsentResponse:
     """Keep your work, or a team's, on the machines of this site. What runs elsewhere already keeps running."""
-    team = team_get(call.invoker, request.team) if request.team else None
+    team = get_visible_team(call.invoker, request.team) if request.team else None
     if team is not None:
-        require_level(call.invoker, team.organisation)
+        require_membership_level(call.invoker, team.organisation)
     own_machines_set(team or call.invoker, only=request.only)
     return _choices(call.invoker)
 

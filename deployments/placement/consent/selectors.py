@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import team_ids
+from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import ensemble_in
 from deployments.models import AcceptedSite, Allocation, Bid, Deployment, OwnMachinesRule, Secret
@@ -41,7 +41,7 @@ def allowed_sites_for(
         return AllowedSites(person, f"{STAYS}, as was chosen for it")
     if ensemble is not None and (dataset := staying_here(owner, ensemble)):
         return AllowedSites(person, f"{STAYS}, because the dataset {dataset} must not go to lent machines")
-    teams = [*team_ids(owner), *([team_id] if team_id else [])]
+    teams = [*list_team_ids(owner), *([team_id] if team_id else [])]
     rules = OwnMachinesRule.objects.filter(Q(identity=owner) | Q(team__in=teams))
     for rule in rules.select_related("team__organisation").order_by("pk"):
         if rule.team is None:

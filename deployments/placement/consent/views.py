@@ -8,8 +8,8 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
-from capabilities.people.services import MANAGERS, organisations_visible_to
+from capabilities.caller import get_caller_identity
+from capabilities.people.services import MANAGERS, list_visible_organisations
 from capabilities.services import is_root
 from deployments.models import Deployment
 from deployments.placement.consent.behaviors import CONSENT
@@ -29,7 +29,9 @@ def accept_posted(request: HttpRequest) -> None:
 
 def banner_of(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
     """Return the context of `deployments/consent_banner.html`. Only its owner decides where a deployment may run."""
-    return {"awaited": awaited_by(deployment) if deployment.owner_id == identity_of(request).pk else []}
+    return {
+        "awaited": awaited_by(deployment) if deployment.owner_id == get_caller_identity(request).pk else []
+    }
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -40,13 +42,17 @@ def work_places(request: HttpRequest) -> HttpResponse:
     if request.method == "POST":
         with refusals_told(request):
             messages.success(request, _choose(request))
-        waiting = visible_to(identity_of(request)).filter(pk=request.POST.get("deployment", "")[:64]).first()
+        waiting = (
+            visible_to(get_caller_identity(request))
+            .filter(pk=request.POST.get("deployment", "")[:64])
+            .first()
+        )
         return redirect("deployment", pk=waiting.pk) if waiting else redirect("work-places")
-    person = identity_of(request)
+    person = get_caller_identity(request)
     chosen, root = invoke(request, f"{CONSENT}/get", {}), is_root(person)
     teams = [
         (team["Name"], team["Name"] in chosen["Teams"], root or one["Level"] in MANAGERS)
-        for one in organisations_visible_to(person)
+        for one in list_visible_organisations(person)
         for team in one["Teams"]
     ]
     context = {"chosen": chosen, "teams": teams, "offered": offered_to(person)}

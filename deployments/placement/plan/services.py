@@ -15,8 +15,8 @@ from typing import Any, cast
 from django.db import connections
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.billing.cost.rules.tariff import storage_words
 from deployments.billing.cost.services.budgets import demand_budget

@@ -16,7 +16,7 @@ from django.core.cache import cache
 from django.utils import timezone
 from pydantic import ValidationError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.times import DAY_S
 from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.rules.signed import Answer, Terms

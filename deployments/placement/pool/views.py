@@ -9,7 +9,7 @@ from django.shortcuts import render
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from deployments.placement.pool.behaviors import POOL
@@ -36,7 +36,7 @@ class Filters(forms.Form):
 
 def pool_shown(request: HttpRequest, asked: PoolRequest) -> PoolResponse:
     """Return the pool. Whoever may not plan sees only this site's machines."""
-    if not may(identity := identity_of(request), POOL):
+    if not may(identity := get_caller_identity(request), POOL):
         return pool_of(identity, asked)
     pool = response_of(request, POOL, asked.wire())
     assert isinstance(pool, PoolResponse)
@@ -63,8 +63,10 @@ def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpRespon
         "own": [one for site in pool.sites if not site.did for one in site.machines],
         "lenders": lenders,
         "lent": sum(len(site.machines) for site in lenders),
-        "may_invite": is_root(identity_of(request)),
-        "hosts": response_of(request, HOSTS, {}) if own_term() and may(identity_of(request), HOSTS) else None,
+        "may_invite": is_root(get_caller_identity(request)),
+        "hosts": response_of(request, HOSTS, {})
+        if own_term() and may(get_caller_identity(request), HOSTS)
+        else None,
     }
     return render(request, "node/list.html", context | more, status=status)
 

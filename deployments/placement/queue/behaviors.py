@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import identity_named, team_get
+from capabilities.people.services import get_visible_team, resolve_identity
 from capabilities.rules.product import DMS
 from deployments.placement.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
 from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
@@ -107,6 +107,6 @@ def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
 
 def _group(invoker: Identity, name: str) -> Team | Identity:
     if "/" in name:
-        return team_get(invoker, name)
+        return get_visible_team(invoker, name)
     hint = f"give an account's name, a DID or organisation/team; {DMS} user list shows accounts"
-    return identity_named(name, hint)
+    return resolve_identity(name, hint)

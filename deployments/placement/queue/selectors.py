@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids
-from capabilities.services import sees_all
+from capabilities.people.services import list_team_ids
+from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
 from deployments.placement.queue.rules.fairness import used_of_entitlement
 from deployments.placement.queue.services.fairness import Key, capacity, groups_of, held_now, key_of
@@ -66,8 +66,8 @@ def groups_seen_by(identity: Identity) -> list[Line]:
     asked = {key_of(*row) for row in waiting.order_by().values_list("team_id", "owner_id")}
     groups = groups_of(site, held_now(site), asked)
     used = used_of_entitlement(groups)
-    own = {(None, identity.pk), *((team, None) for team in team_ids(identity))}
-    whole = sees_all(identity)
+    own = {(None, identity.pk), *((team, None) for team in list_team_ids(identity))}
+    whole = can_see_all_deployments(identity)
     lines = [
         Line(group.name, key, group.weight, used[key]) for key, group in groups.items() if whole or key in own
     ]

@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
@@ -22,7 +22,7 @@ SET_WEIGHT = "/dms/node/queue/share"
 def queue(request: HttpRequest) -> HttpResponse:
     """Show the queue. A POST sets the weight of a group."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     if request.method == "POST":
         with refusals_told(request):
             set_to = invoke(

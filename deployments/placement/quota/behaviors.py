@@ -7,7 +7,7 @@ from typing import TypedDict
 from pydantic import Field
 
 from capabilities.models import Identity
-from capabilities.people.services import identity_named
+from capabilities.people.services import resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
@@ -107,7 +107,7 @@ class QuotaListResponse(Message):
 @behavior("/dms/node/quota/get", request=QuotaRequest, response=QuotaResponse)
 def quota_get(call: Call, request: QuotaRequest) -> QuotaResponse:
     """Return the limits of an account, and how much of them it uses."""
-    account = identity_named(request.identity, KNOWN) if request.identity else call.invoker
+    account = resolve_identity(request.identity, KNOWN) if request.identity else call.invoker
     if account != call.invoker and not authorize(call.invoker, SET).allowed:
         raise not_found("identity", request.identity)
     limits, own, _ = limits_of(account)
@@ -126,7 +126,7 @@ def quota_change(call: Call, request: QuotaSetRequest) -> QuotaResponse:
     values, reasons = read_limits(request.model_dump())
     if reasons:
         raise Refusal("invalid_request", reasons[0].message, hint=reasons[0].hint, reasons=reasons)
-    account = identity_named(request.identity, KNOWN) if request.identity else None
+    account = resolve_identity(request.identity, KNOWN) if request.identity else None
     row = quota_set(account, values)
     if account is None:
         limits = limits_in(row)

@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
-from capabilities.rules.times import seconds
+from capabilities.rules.times import parse_span_seconds
 from deployments.rules.demand import Demand
 from node.machine.rules.quantities import parse_bytes, parse_centicores, show_bytes, show_cores
 
@@ -129,7 +129,7 @@ class Kind:
             return parse_centicores(value, self.noun)
         if self.field.endswith("_bytes"):
             return parse_bytes(value, self.noun)
-        if self.field == "running_time_s" and (span := seconds(text)) is not None:
+        if self.field == "running_time_s" and (span := parse_span_seconds(text)) is not None:
             text = str(math.ceil(span))
         if not text.isascii() or not text.isdecimal() or len(text) > 15:
             raise ValueError(f"{self.noun} {value!r} is not a whole number, `unlimited` or `default`")

@@ -13,7 +13,7 @@ from decimal import Decimal
 from django.db.models import F, Window
 from django.db.models.functions import RowNumber
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import Bid, BidRequest, Part

@@ -10,8 +10,8 @@ from types import MappingProxyType
 from django.db.models import Max
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.billing.cost.rules.tariff import Tariff, rates_in, tariff_of
 from deployments.lifecycle.rights.rules import Rights
 from deployments.lifecycle.rights.services import rights_placed

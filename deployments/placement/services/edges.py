@@ -13,7 +13,7 @@ from typing import Any
 from django.db import connections
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.version.selectors import ensemble_now
 from deployments.models import BidRequest

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.placement.bids.services.bidding import needed_by_node, offers
 from deployments.remote.lending.pauses import is_guest_site

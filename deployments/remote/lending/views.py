@@ -13,7 +13,7 @@ from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from deployments.billing.cost.rules.amounts import Sum, in_words
 from deployments.billing.cost.rules.spans import month_of, second
@@ -46,7 +46,7 @@ def lending(request: HttpRequest) -> HttpResponse:
         with refusals_told(request):
             _act(request)
         return redirect("overview" if request.POST.get("from") == "home" else "lending")
-    now = lending_of(identity_of(request))
+    now = lending_of(get_caller_identity(request))
     by_day, by_site = core_hours_given(timezone.now(), DAYS)
     context = {
         "now": now,
@@ -102,7 +102,7 @@ def build_lending_banner(identity: Identity, node: Node) -> LendingBanner | None
 def _earned(request: HttpRequest) -> list[str]:
     """Return what other sites owe for this month, in each currency."""
     now, found = timezone.now(), Sum()
-    for account in accounts(identity_of(request), month_of(second(now)), now):
+    for account in accounts(get_caller_identity(request), month_of(second(now)), now):
         found.add(0, account.given.exact)
     return [in_words(one) for one in found.exact]
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 USUAL = timedelta(seconds=NUMBERS.job_lease_s)
 SILENT = timedelta(seconds=NUMBERS.part_lost_s)

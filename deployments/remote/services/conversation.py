@@ -13,7 +13,7 @@ from typing import Final
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
@@ -173,7 +173,7 @@ def part_refused(claimed: Part, message: Due, refusal: Refusal, now: datetime) -
         if part.state in ENDING and refusal.code in {*UNKNOWN, "id_taken"}:
             _ended(part, now)
         elif message.commits or message.behavior == ALLOCATE:
-            _not_kept(part, message, refusal.problem(), now)
+            _not_kept(part, message, refusal.to_problem(), now)
         elif message.instance is not None and refusal.status < 500:
             _instance_answered(part, message.instance, accepted=False, why=refusal.detail)
         else:

@@ -10,10 +10,10 @@ from datetime import timedelta
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Token
-from capabilities.rules.numbers import NUMBERS
-from capabilities.selectors import site_identity
-from capabilities.services import grant
+from capabilities.selectors import get_site_identity
+from capabilities.services import grant_capabilities
 from deployments.rules.paths import ensemble_path
 
 
@@ -24,7 +24,9 @@ def ensemble_grant(did: str, ensemble_id: str) -> None:
     tokens = Token.objects.filter(subject=did, capabilities=[path], revoked_at=None)
     if tokens.filter(expires_at__gt=half).exists():
         return
-    grant(site_identity(), did, [path], timedelta(seconds=NUMBERS.ensemble_grant_s), action="invoke")
+    grant_capabilities(
+        get_site_identity(), did, [path], timedelta(seconds=NUMBERS.ensemble_grant_s), action="invoke"
+    )
     # The token is renewed automatically: no warning about its end is needed.
     Token.objects.filter(subject=did, capabilities=[path], warned_at=None).update(warned_at=now)
 

@@ -6,10 +6,10 @@ from datetime import datetime, timedelta
 
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.remote.messages import CommitResponse, GivenPort
@@ -138,5 +138,5 @@ def jobs_due(now: datetime) -> list[str]:
     """Return the jobs whose reports are due."""
     due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
     jobs = due.values_list("pk", "site")[:1000]
-    ended = site_context().ended if jobs else ()
+    ended = get_site_context().ended if jobs else ()
     return [pk for pk, site in jobs if site not in ended]

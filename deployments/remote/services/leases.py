@@ -6,7 +6,7 @@ import time
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Part
 from deployments.remote.rules.leases import Lease, Leased

@@ -10,8 +10,8 @@ from django.db import IntegrityError, transaction
 from django.db.models import TextField
 from django.db.models.functions import Cast, Length
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.locks import bid_unlock, lock_s

@@ -11,8 +11,8 @@ from django.db import transaction
 from django.db.models import F
 from django.db.models.functions import Greatest
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules import gojson
-from capabilities.rules.numbers import NUMBERS
 from deployments.access.subnet.provider import reports_of
 from deployments.billing.cost.services.meter import spans_told
 from deployments.lifecycle.nodes.selectors import find_offline_time

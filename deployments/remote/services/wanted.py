@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from capabilities.rules.version import reaches
+from capabilities.rules.version import is_version_at_least
 from deployments.access.subnet.orchestrator import plan_for
 from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
@@ -101,7 +101,9 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
             leased=row.leased,
             current=row.current,
             spare=row.spare,
-            checkpoint=row.checkpoint if row.checkpoint and reaches(_release(part), OFFLINE_SINCE) else None,
+            checkpoint=row.checkpoint
+            if row.checkpoint and is_version_at_least(_release(part), OFFLINE_SINCE)
+            else None,
         )
         for row in rows
     ]
@@ -120,7 +122,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         lease_s=lease.seconds,
         person_name=_name_told(part) if held else None,
         network=plan_for(part),
-        asleep=True if paused and reaches(_release(part), SLEEP_SINCE) else None,
+        asleep=True if paused and is_version_at_least(_release(part), SLEEP_SINCE) else None,
     )
     return Due(PART, request, part.generation, held)
 
@@ -183,6 +185,6 @@ def _described(part: Part, rows: Sequence[Allocation], now: datetime) -> tuple[P
     release = _release(part)
     stored, expected = as_stored(deployment, part_of(ensemble, nodes), nodes)
     common.name, common.deadline = deployment.name, deadline_of(deployment, now)
-    if reaches(release, PEOPLE_SINCE):
+    if is_version_at_least(release, PEOPLE_SINCE):
         common.person, common.volumes = person_key(deployment.owner.did, part.site), expected
     return common, for_release(stored, release)

@@ -10,7 +10,7 @@ from collections.abc import Mapping as MappingABC
 from dataclasses import dataclass, replace
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.spec.ensemble import consistency

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from capabilities.rules.version import reaches
+from capabilities.rules.version import is_version_at_least
 from deployments.spec.ensemble.copies import ports_apart
 from deployments.spec.ensemble.graph import far_dependencies
 from deployments.spec.ensemble.model import (
@@ -89,13 +89,13 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     if any(spec.fresh_results for spec in ensemble.allocations.values()):  # only the orchestrator reads it
         specs = {name: replace(spec, fresh_results=False) for name, spec in ensemble.allocations.items()}
         ensemble = replace(ensemble, allocations=specs)
-    if not reaches(version, KEEPING_SINCE):
+    if not is_version_at_least(version, KEEPING_SINCE):
         specs = {name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
         nodes = {
             name: replace(one, ports=ports_apart(one.ports, specs)) for name, one in ensemble.nodes.items()
         }
         ensemble = replace(ensemble, allocations=specs, nodes=nodes)
-    if reaches(version, "0.2.0"):
+    if is_version_at_least(version, "0.2.0"):
         return ensemble
     changed = {}
     for name, spec in ensemble.allocations.items():

@@ -6,7 +6,7 @@ import re
 from decimal import ROUND_CEILING, Decimal
 from typing import Final
 
-from capabilities.rules.times import nanoseconds
+from capabilities.rules.times import parse_span_ns
 
 GIB: Final = 1 << 30
 GHZ: Final = 10**9
@@ -70,7 +70,7 @@ def centicores(cores: Decimal) -> int:
 
 def duration_ns(text: str) -> int:
     """Return a duration such as `30s` or `1m30s` in nanoseconds. Raises UnitFault."""
-    total = nanoseconds(text)
+    total = parse_span_ns(text)
     if total is None:
         raise UnitFault(f"{text.strip()[:_LONGEST]!r} is not a duration")
     return whole(total)

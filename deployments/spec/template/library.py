@@ -85,7 +85,7 @@ def _in(folder: Path) -> Iterator[Template]:
         try:
             yield read_template(form)
         except Refusal as refusal:
-            logger.warning("the template %s is left out: %s", form, refusal.told)
+            logger.warning("the template %s is left out: %s", form, refusal.detail_with_hint)
     # Earlier releases have left the compose files of a repository here. They are not the site's own.
     if not (folder / SOURCE).exists():
         yield from _compose_files(folder)

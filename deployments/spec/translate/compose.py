@@ -9,7 +9,7 @@ from difflib import get_close_matches
 from itertools import accumulate
 from typing import Protocol
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import EXTERNAL_VOLUMES, NETWORK_VOLUMES
 from deployments.spec.ensemble.parse import parse

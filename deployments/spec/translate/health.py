@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble import units
 from deployments.spec.ensemble.members.healthcheck import MAX_START_PERIOD_S, RETRIES_MAX
 from deployments.spec.ensemble.model import KEEP

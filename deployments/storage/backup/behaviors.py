@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.models import VolumeBackup
 from deployments.outside import OUTSIDE
 from deployments.selectors import deployment_get
@@ -79,7 +79,9 @@ def volume_backup_choose(call: Call, request: messages.VolumeLeaveOutRequest) ->
 def volume_backup_state(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
     """Say whether a volume is being backed up, how its last backup went, and whether it is left out."""
     # An operator who applies a version with a backup waits for its end.
-    return state_of(volume_meant(call, request) if sees_all(call.invoker) else _own(call, request))
+    return state_of(
+        volume_meant(call, request) if can_see_all_deployments(call.invoker) else _own(call, request)
+    )
 
 
 @behavior(LIST, request=messages.VolumeBackupsRequest, response=messages.VolumeBackupsResponse)

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.people.naming import called
+from capabilities.people.naming import filter_by_owned_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import bound_to
+from capabilities.services import get_scoped_deployment_id
 from deployments.lifecycle.version.selectors import readable, wanted_in
 from deployments.models import Allocation, VolumeBackup
 from deployments.spec.ensemble.model import BackupSpec
@@ -147,7 +147,7 @@ def snapshots_visible_to(identity: Identity) -> QuerySet[Snapshot]:
     A share gives none: they have what a volume held before it was shared.
     """
     rows = Snapshot.objects.exclude(name="").select_related("node", "owner")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
     return rows if sees_all_backups(identity) else rows.filter(owner=identity)
 
@@ -157,7 +157,7 @@ def snapshots_called(identity: Identity, key: str) -> QuerySet[Snapshot]:
     rows = snapshots_visible_to(identity)
     if Volume.objects.filter(owner=identity, name=key, delete_wanted=False).exists():
         rows = rows.filter(owner=identity)
-    return called(rows, identity, key, what="volumes with backups")
+    return filter_by_owned_name(rows, identity, key, what="volumes with backups")
 
 
 def snapshots_of(volume: Volume) -> Q:

@@ -16,7 +16,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.storage.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, state_of
@@ -65,7 +65,7 @@ class Name:
 def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
     """Show the backups of one volume, or all that the person may see, with the last restores."""
     demand(request, LIST)
-    identity, volume = identity_of(request), _volume(request, pk) if pk is not None else None
+    identity, volume = get_caller_identity(request), _volume(request, pk) if pk is not None else None
     rows = snapshots_visible_to(identity)
     recent = Q(state__in=TRANSFER_OPEN) | Q(changed_at__gt=timezone.now() - timedelta(days=1))
     restores = transfers_visible_to(identity).exclude(snapshot="").filter(recent).order_by("-pk")
@@ -124,7 +124,7 @@ def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
             for one in answer["Files"]
         ]
     except Refusal as refusal:
-        fault = refusal.told
+        fault = refusal.detail_with_hint
     context = {
         "snapshot": snapshot,
         "volume": there,
@@ -159,7 +159,7 @@ def backup_restore(request: HttpRequest, number: int) -> HttpResponse:
 
 
 def _volume(request: HttpRequest, pk: int) -> Volume:
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     if not decides_on(identity, volume):
         raise Http404
@@ -167,7 +167,7 @@ def _volume(request: HttpRequest, pk: int) -> Volume:
 
 
 def _snapshot(request: HttpRequest, number: int) -> Snapshot:
-    return get_object_or_404(snapshots_visible_to(identity_of(request)), pk=number)
+    return get_object_or_404(snapshots_visible_to(get_caller_identity(request)), pk=number)
 
 
 def _volume_now(snapshot: Snapshot) -> Volume | None:

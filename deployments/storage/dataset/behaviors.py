@@ -7,9 +7,9 @@ from datetime import datetime
 from django.db import transaction
 from pydantic import Field
 
-from capabilities.people.services import team_get
+from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.models import Dataset, DatasetCopy, DatasetVersion
 from deployments.remote.allocation_messages import Done
 from deployments.spec.formats.entries import DIGEST
@@ -169,14 +169,14 @@ def dataset_forget(call: Call, request: ForgetRequest) -> Done:
 
 def _own(call: Call, name: str, *, or_operator: bool) -> Dataset:
     dataset = dataset_get(datasets_visible_to(call.invoker), call.invoker, name)
-    if dataset.owner_id != call.invoker.pk and not (or_operator and sees_all(call.invoker)):
+    if dataset.owner_id != call.invoker.pk and not (or_operator and can_see_all_deployments(call.invoker)):
         raise Refusal("not_authorized", f"the dataset {dataset.name} belongs to {dataset.owner}", status=403)
     return dataset
 
 
 def _audience_set(call: Call, dataset: Dataset, wanted: Audience) -> None:
     if wanted.team is not None:
-        dataset.team = team_get(call.invoker, wanted.team) if wanted.team else None
+        dataset.team = get_visible_team(call.invoker, wanted.team) if wanted.team else None
     if wanted.for_site is not None:
         dataset.for_site = wanted.for_site
     if wanted.lent_machines is not None:

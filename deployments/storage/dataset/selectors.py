@@ -10,11 +10,11 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.people.naming import called, describe_owner, make_owner_key
-from capabilities.people.services import team_ids
+from capabilities.people.naming import describe_owner, filter_by_owned_name, make_owner_key
+from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.models import Allocation, Dataset, DatasetCopy, DatasetVersion
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import ALLOCATION_TERMINAL
@@ -29,7 +29,7 @@ State = DatasetVersion.State
 
 def mountable_by(identity: Identity) -> QuerySet[Dataset]:
     """Return the datasets that an identity may mount. Another site is nobody of this one."""
-    shared = Q(for_site=True) | Q(team__in=team_ids(identity))
+    shared = Q(for_site=True) | Q(team__in=list_team_ids(identity))
     return Dataset.objects.filter(
         Q(owner=identity) | (Q() if identity.kind == Identity.Kind.PEER else shared)
     )
@@ -37,7 +37,7 @@ def mountable_by(identity: Identity) -> QuerySet[Dataset]:
 
 def datasets_visible_to(identity: Identity) -> QuerySet[Dataset]:
     """Return the datasets with versions that an identity may see: those that it may mount, or all."""
-    rows = Dataset.objects.all() if sees_all(identity) else mountable_by(identity)
+    rows = Dataset.objects.all() if can_see_all_deployments(identity) else mountable_by(identity)
     listed = DatasetVersion.objects.exclude(state=State.WITHDRAWN).values("dataset")
     return rows.filter(pk__in=listed).select_related("owner", "team__organisation")
 
@@ -55,7 +55,9 @@ def dataset_get(rows: QuerySet[Dataset], identity: Identity, name: str, stored_o
     """Return the one of these datasets that `NAME` or `OWNER/NAME` means. A withdrawn own one still has its name."""
     if not stored_owner and identity.datasets.filter(name=name).exists():
         stored_owner = make_owner_key(identity)
-    if dataset := called(rows, identity, name, what="datasets", stored_owner=stored_owner).first():
+    if dataset := filter_by_owned_name(
+        rows, identity, name, what="datasets", stored_owner=stored_owner
+    ).first():
         return dataset
     if not stored_owner or "/" in name:
         raise _unavailable(name)

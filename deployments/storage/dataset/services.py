@@ -9,8 +9,8 @@ from typing import Final
 from django.db import transaction
 from django.db.models import F, QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Dataset, DatasetCopy, DatasetVersion
 from deployments.outside import OUTSIDE, FileStore

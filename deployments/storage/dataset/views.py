@@ -8,9 +8,9 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
-from capabilities.people.naming import full_name
-from capabilities.services import sees_all
+from capabilities.caller import get_caller_identity
+from capabilities.people.naming import format_qualified_name
+from capabilities.services import can_see_all_deployments
 from deployments.storage.dataset.behaviors import PATH, items_of
 from deployments.storage.dataset.selectors import versions_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
@@ -32,7 +32,7 @@ COLUMNS = (("name", "Dataset"), ("owner", "Owner"), ("size", "Size"), ("created"
 def dataset_list(request: HttpRequest) -> HttpResponse:
     """Show the versions that the person may mount."""
     demand(request, "/dms/node/volume/list/datasets")
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     listing = stored_page(
         versions_visible_to(identity),
         request.GET.dict(),
@@ -41,7 +41,7 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
         first="-created",
     )
     rows = list(listing.page.object_list)
-    may, of_all = invocation.may(identity, f"{PATH}/withdraw"), sees_all(identity)
+    may, of_all = invocation.may(identity, f"{PATH}/withdraw"), can_see_all_deployments(identity)
     withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
     context = {
         "listing": listing,
@@ -55,7 +55,7 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
 @login_required
 def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
     """Publish a volume as the next version of a dataset."""
-    volume, form = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk), request.POST
+    volume, form = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk), request.POST
     whom = form.get("audience", "")
     audience = {"Site": whom == "site", "Team": whom if "/" in whom else "", "LentMachines": "lent" in form}
     with refusals_told(request):
@@ -69,9 +69,9 @@ def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
 @login_required
 def dataset_withdraw(request: HttpRequest, pk: int) -> HttpResponse:
     """Withdraw one version."""
-    version = get_object_or_404(versions_visible_to(identity_of(request)), pk=pk)
+    version = get_object_or_404(versions_visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
-        name = full_name(version.dataset.owner, version.dataset.name)
+        name = format_qualified_name(version.dataset.owner, version.dataset.name)
         invoke(request, f"{PATH}/withdraw", {"Name": name, "Version": version.number})
         messages.info(request, f"{version} is withdrawn. Its files are deleted once nothing mounts them.")
     return redirect("datasets")

@@ -13,7 +13,7 @@ import os
 
 from django.db.models import QuerySet
 
-from capabilities.rules.full_disk import demand_room
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.models import Allocation, Part
 from deployments.remote.services.jobs import instance_of
@@ -48,7 +48,7 @@ def files_missing(call: Call, request: PartNames) -> MissingParts:
 @behavior("/dms/node/deployment/files/add", request=AddParts, response=Stored)
 def files_add(call: Call, request: AddParts) -> Stored:
     """Store chunks of the caller's files."""
-    demand_room()
+    require_free_disk()
     return Stored(chunks=store_of(call.invoker).add_all(request.content()))
 
 

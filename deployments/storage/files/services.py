@@ -9,11 +9,11 @@ from typing import Any
 
 from django.db.models import Q, QuerySet
 
-from capabilities.connections import disconnect
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.lifecycle.allocation.services.kept import startable_deployments
 from deployments.lifecycle.version.selectors import earlier_in_use, versions_in_use, versions_kept
@@ -81,11 +81,11 @@ def ignored_by_build(store: FileStore, digest: str, dockerfile: str) -> Ignored:
 
 def fetch(owner: Identity, repository: Repository) -> Fetched:
     """Store the files of a Git repository for an owner. Raise Refusal if the server does not give them."""
-    demand_room()
+    require_free_disk()
     if OUTSIDE.repository is None:
         raise Refusal("files_unavailable", "this process cannot fetch repositories", status=503)
-    disconnect()
-    with FETCHES.held((owner.pk,), wait_s=NUMBERS.files_answer_s):
+    close_database_connection()
+    with FETCHES.hold_slot((owner.pk,), wait_s=NUMBERS.files_answer_s):
         return OUTSIDE.repository(owner.did, repository)
 
 

@@ -48,7 +48,7 @@ def results_answer(allocation: Allocation, identity: Identity, place: str, offse
     else:
         read = _read(path, offset) if as_stored else _from(offset, sifted(_read(path, 0)))
     response = CheckedStream(
-        Followed(read, threading.Event(), DOWNLOADS.take((identity.pk,))),
+        Followed(read, threading.Event(), DOWNLOADS.acquire((identity.pk,))),
         check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
         content_type="application/x-tar",
     )

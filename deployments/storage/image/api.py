@@ -7,7 +7,7 @@ from typing import ClassVar
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.storage.image.selectors import images_visible_to
 from node.models import Image
 
@@ -53,4 +53,4 @@ class ImageViewSet(viewsets.ReadOnlyModelViewSet[Image]):
     ordering: ClassVar = ["-size_bytes", "pk"]
 
     def get_queryset(self) -> QuerySet[Image]:
-        return images_visible_to(identity_of(self.request))
+        return images_visible_to(get_caller_identity(self.request))

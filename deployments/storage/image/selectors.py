@@ -8,9 +8,9 @@ from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids
+from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
-from capabilities.services import bound_to, sees_all
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.users import Users
@@ -37,17 +37,17 @@ def images_visible_to(identity: Identity) -> QuerySet[Image]:
     team = shared.filter(pk=OuterRef("pulled_for")).values_list(named)
     rows: QuerySet[Image] = Image.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
     rows = rows.filter(delete_wanted=False).select_related("node", "owner")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
-    if sees_all(identity):
+    if can_see_all_deployments(identity):
         return rows
-    of_teams = shared.filter(team__in=team_ids(identity)).values("pk")
+    of_teams = shared.filter(team__in=list_team_ids(identity)).values("pk")
     return rows.filter(Q(owner=identity) | Q(pulled_for__in=of_teams))
 
 
 def demand_on_image(identity: Identity, image: Image, path: str) -> None:
     """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
-    if image.owner_id == identity.pk or sees_all(identity):
+    if image.owner_id == identity.pk or can_see_all_deployments(identity):
         return
     deployment = Deployment.objects.filter(pk=image.pulled_for).first()
     if why := team_share_lacks(identity, deployment, path) if deployment else f"it belongs to {image.owner}":
@@ -102,7 +102,7 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
 
 def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     """Return what uses each image now, in a kept container, or later, as far as `identity` may see it."""
-    whole = sees_all(identity)
+    whole = can_see_all_deployments(identity)
     found = {
         row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
         for row in images

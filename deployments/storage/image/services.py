@@ -9,11 +9,11 @@ from django.db import IntegrityError, transaction
 from django.db.models import Sum
 
 from capabilities.models import Identity
-from capabilities.people.naming import called, describe_owner
+from capabilities.people.naming import describe_owner, filter_by_owned_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.supplies import Supply
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.models import VmImage
 from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
@@ -34,7 +34,7 @@ ROOM = Supply(
 
 def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
     """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the owner has it already."""
-    NAMES.demand(own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count())
+    NAMES.require_capacity(own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count())
     row = VmImage(owner=owner, name=name, url=url, checksum=checksum, bundle=bundle)
     if bundle:
         found = store_of(owner).complete(bundle)
@@ -62,7 +62,7 @@ def demand_disk_room(row: VmImage, size_bytes: int) -> None:
     """Raise Refusal if an image of this size is more than its owner's part of the room for disk images."""
     others = VmImage.objects.exclude(pk=row.pk).order_by()
     held = dict(others.values_list("owner_id").annotate(sum=Sum("size_bytes")))
-    ROOM.demand(own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes)
+    ROOM.require_capacity(own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes)
 
 
 def image_delete(identity: Identity, name: str) -> VmImage:
@@ -70,7 +70,7 @@ def image_delete(identity: Identity, name: str) -> VmImage:
     row = find_disk_image(identity, name)
     if row is None:
         raise not_found("image", name)
-    if row.owner_id != identity.pk and not sees_all(identity):
+    if row.owner_id != identity.pk and not can_see_all_deployments(identity):
         raise Refusal(
             "not_authorized",
             f"{row.owner or 'another person'} has added the image {name}",
@@ -83,7 +83,7 @@ def image_delete(identity: Identity, name: str) -> VmImage:
 
 def find_disk_image(identity: Identity, name: str, stored_owner: str = "") -> VmImage | None:
     """Return the image that `NAME` or `OWNER/NAME` means. Raise Refusal if that is ambiguous."""
-    return called(
+    return filter_by_owned_name(
         VmImage.objects.all(), identity, name, what="disk images", stored_owner=stored_owner
     ).first()
 

@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.models import VmImage
 from deployments.storage.image.selectors import images_visible_to, users_of
 from node.actors import invocation
@@ -41,7 +41,7 @@ COLUMNS = (
 def image_list(request: HttpRequest) -> HttpResponse:
     """Show the images that the person may see, and what uses them."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     rows, whose = images_visible_to(identity), request.GET.get("whose") == "site"
     listing = stored_page(
         rows.filter(Q(brought=True) | Q(image_id="")) if whose else rows,
@@ -81,7 +81,7 @@ def image_pull(request: HttpRequest) -> HttpResponse:
 @login_required
 def image_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete an image, or cancel its pull."""
-    image = get_object_or_404(images_visible_to(identity_of(request)), pk=pk)
+    image = get_object_or_404(images_visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         name = image.wanted or image.image_id
         invoke(request, DELETE, {"Name": name, "Node": image.node.name})

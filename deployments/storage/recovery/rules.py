@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final
 from uuid import UUID
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.pages.rules.formats import span
 
 # With its ending, a kept name has at most 128 characters like any other.

@@ -7,7 +7,7 @@ from typing import ClassVar
 from django.db.models import Q, QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.models import Secret
 from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
 from node.pages.verbs import Members, Verb, Verbs
@@ -45,16 +45,16 @@ class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
     ordering: ClassVar = ["name", "pk"]
 
     def get_queryset(self) -> QuerySet[Secret]:
-        return secrets_visible_to(identity_of(self.request))
+        return secrets_visible_to(get_caller_identity(self.request))
 
     def row(self) -> Members:
         """Name a secret of the caller or of a team."""
         secret = self.get_object()
-        demand_own_secret(identity_of(self.request), secret)
+        demand_own_secret(get_caller_identity(self.request), secret)
         return {"name": secret.name, "team": str(secret.team or "")}
 
     def made(self, members: Members, result: Members) -> tuple[int, bool]:
         """Return the id of the stored secret, and whether there was none of its name."""
         rows = self.get_queryset().filter(name=members["name"])
-        rows = rows.filter(Q(owner=identity_of(self.request)) | Q(team__isnull=False))
+        rows = rows.filter(Q(owner=get_caller_identity(self.request)) | Q(team__isnull=False))
         return next(row.pk for row in rows if row.full_name == result["name"]), result["new"]

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, TeamMembership
-from capabilities.people.naming import pick_meant
-from capabilities.people.services import team_ids
+from capabilities.people.naming import pick_by_owner
+from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
-from capabilities.services import bound_to, sees_all
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
 from capabilities.token.rules.chains import covered
 from deployments.models import Secret
 from deployments.rules.references import NO_OWNERS, NameOwners
@@ -22,9 +22,13 @@ NEW = "/dms/node/deployment/new"
 def secrets_visible_to(identity: Identity) -> QuerySet[Secret]:
     """Return the secrets, without their values, of an identity and its teams; of everybody if it may see all."""
     rows = Secret.objects.select_related("owner", "team__organisation", "changed_by").defer("sealed")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+    return (
+        rows
+        if can_see_all_deployments(identity)
+        else rows.filter(Q(owner=identity) | Q(team__in=list_team_ids(identity)))
+    )
 
 
 def demand_own_secret(identity: Identity, secret: Secret) -> None:
@@ -60,7 +64,7 @@ def usable_by(owner: Identity, name_owners: NameOwners = NO_OWNERS) -> Usable:
         by_name[secret.name][secret.owner_key] = by_name[secret.full_name][secret.owner_key] = secret
     usable = Usable()
     for name, by_owner in by_name.items():
-        match pick_meant(by_owner, owner, name_owners.secrets.get(name, "")):
+        match pick_by_owner(by_owner, owner, name_owners.secrets.get(name, "")):
             case []:
                 usable.former_owners[name] = name_owners.secrets[name]
             case [secret]:

@@ -13,15 +13,15 @@ from typing import Any
 from django.db import transaction
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.key.rules.keys import KeyFault, PublicKey
-from capabilities.key.rules.sealing import open_sealed, seal_for
+from capabilities.key.rules.keys import InvalidKeyError, PublicKey
+from capabilities.key.rules.sealing import decrypt_sealed_box, encrypt_for_key
 from capabilities.models import Identity, Team
 from capabilities.people.naming import describe_owner
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.services import bound_to
+from capabilities.services import get_scoped_deployment_id
 from deployments.models import Allocation, AllocationSecrets, Secret
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.spec.ensemble.model import Ensemble
@@ -185,7 +185,7 @@ def login_of(owner: Identity, image: str) -> RegistryLogin | None:
 
 def with_git_login(person: Identity, repository: Repository) -> Repository:
     """Return a repository with the login that a person has for it. A token for one deployment gets none."""
-    usable = {} if bound_to(person) else usable_by(person).found
+    usable = {} if get_scoped_deployment_id(person) else usable_by(person).found
     name = next((one for one in repository.secrets if one in usable), None)
     return replace(repository, login=values_of(person, [name])[name].data.strip()) if name else repository
 
@@ -235,15 +235,15 @@ def demand_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners 
 def sealed_values(values: Values, reader: PublicKey) -> bytes:
     """Return the values as bytes that only the holder of a key can read."""
     document = {name: [_text(one.seed), _text(one.data)] for name, one in values.items()}
-    return seal_for(reader, json.dumps(document).encode())
+    return encrypt_for_key(reader, json.dumps(document).encode())
 
 
 def opened_values(sealed: bytes) -> dict[str, Value]:
-    """Return the values that were sealed for the site or the node of this process. Raises KeyFault."""
+    """Return the values that were sealed for the site or the node of this process. Raises InvalidKeyError."""
     try:
-        opened = open_sealed(custody.node_key(), sealed)
-    except KeyFault:
-        opened = open_sealed(custody.own_key(), sealed)
+        opened = decrypt_sealed_box(custody.node_key(), sealed)
+    except InvalidKeyError:
+        opened = decrypt_sealed_box(custody.load_own_key(), sealed)
     document: dict[str, Any] = json.loads(opened)
     return {
         name: Value(base64.b64decode(data), base64.b64decode(seed)) for name, (seed, data) in document.items()
@@ -296,7 +296,7 @@ def values_in(sealed: bytes | memoryview) -> dict[str, Value]:
     """Return the values of a row; none if it was written for the node where the allocation was before."""
     try:
         return opened_values(bytes(sealed))
-    except KeyFault:
+    except InvalidKeyError:
         return {}
 
 

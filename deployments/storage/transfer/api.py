@@ -7,7 +7,7 @@ from typing import ClassVar
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from deployments.models import Transfer
 from deployments.storage.transfer.selectors import transfers_visible_to
 from node.pages.verbs import Members, Verb, Verbs
@@ -54,4 +54,4 @@ class TransferViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Transfer]):
         return {"id": self.get_object().pk}
 
     def get_queryset(self) -> QuerySet[Transfer]:
-        return transfers_visible_to(identity_of(self.request))
+        return transfers_visible_to(get_caller_identity(self.request))

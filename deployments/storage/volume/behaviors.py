@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from capabilities.people.naming import called
-from capabilities.people.services import identity_named
+from capabilities.people.naming import filter_by_owned_name
+from capabilities.people.services import resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.outside import Command
 from deployments.rules.browsing import CHANGING, path_checked
 from deployments.rules.sharing import Level
@@ -154,10 +154,10 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
 
     With `Node`, this also names a volume that this site does not list, because its provider runs an earlier release.
     """
-    if not sees_all(call.invoker):
+    if not can_see_all_deployments(call.invoker):
         detail = "only an administrator or an operator says whose a volume is"
         raise Refusal("not_authorized", detail, status=403, capability=call.path)
-    owner = identity_named(request.to, f"{DMS} user list shows the people of this site")
+    owner = resolve_identity(request.to, f"{DMS} user list shows the people of this site")
     rows = volumes_visible_to(call.invoker).exclude(node__site="").filter(name=request.name)
     rows = rows.filter(pk=request.id) if request.id else rows.filter(stored_as=request.name)
     node = _node(request.node) if request.node else None
@@ -189,7 +189,7 @@ def volume_meant(call: Call, request: VolumeInfoRequest) -> Volume:
         rows = rows.filter(node=_node(request.node))
     if request.id:
         rows = rows.filter(pk=request.id)
-    found = list(called(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
+    found = list(filter_by_owned_name(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
     if not found:
         refusal = not_found("volume", request.name)
         refusal.hint = f"{DMS} volume list shows the volumes that you may see"

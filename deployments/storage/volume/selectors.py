@@ -9,10 +9,10 @@ from django.db.models import CharField, F, OuterRef, Q, QuerySet, Subquery, Valu
 from django.db.models.functions import Concat
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids
+from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import authorize, bound_to, sees_all
+from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
 from deployments.models import Allocation
 from deployments.placement.quota.services import limits_of, used_by
 from deployments.rules import states
@@ -42,17 +42,17 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
     team = shared.filter(pk=OuterRef("last_allocation")).values_list(named)
     rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
     rows = rows.filter(delete_wanted=False).select_related("node", "owner")
-    if bound_to(identity):
+    if get_scoped_deployment_id(identity):
         return rows.none()
-    if sees_all(identity):
+    if can_see_all_deployments(identity):
         return rows
-    of_teams = shared.filter(deployment__team__in=team_ids(identity)).values("pk")
+    of_teams = shared.filter(deployment__team__in=list_team_ids(identity)).values("pk")
     return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
 
 
 def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     """Return why the identity may not change the volume with the behavior `path`, empty when it may."""
-    if sees_all(identity):
+    if can_see_all_deployments(identity):
         return ""
     if volume.disputed:
         return "several people used it, and no administrator has said whose it is"
@@ -128,7 +128,7 @@ def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int
     found, later = mounted_by(volumes), planned_for(volumes)
     wanted = {_deployment_of(key) for keys in found.values() for key in keys}
     seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
-    whole = identity is not None and any(later.values()) and sees_all(identity)
+    whole = identity is not None and any(later.values()) and can_see_all_deployments(identity)
     users = {}
     for pk, keys in found.items():
         shown = [key for key in keys if _deployment_of(key) in seen]

@@ -8,10 +8,10 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Team
-from capabilities.people.services import team_ids
-from capabilities.services import sees_all
+from capabilities.people.services import list_team_ids
+from capabilities.services import can_see_all_deployments
 from deployments.storage.transfer.services import why_not_copied
 from deployments.storage.volume.remote.selectors import only_listed
 from deployments.storage.volume.selectors import (
@@ -53,7 +53,7 @@ COLUMNS = (
 def volume_list(request: HttpRequest) -> HttpResponse:
     """Show the volumes that the person may see, with their owners' quotas."""
     demand(request, LIST)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     listing = stored_page(
         volumes_visible_to(identity),
         request.GET.dict(),
@@ -77,9 +77,12 @@ def volume_list(request: HttpRequest) -> HttpResponse:
 def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     """Show one volume."""
     demand(request, INFO)
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
-    listed, decides = only_listed(volume.node), sees_all(identity) and invocation.may(identity, ASSIGN)
+    listed, decides = (
+        only_listed(volume.node),
+        can_see_all_deployments(identity) and invocation.may(identity, ASSIGN),
+    )
     users = users_seen([volume], identity)[volume.pk]
     context = {
         "volume": volume,
@@ -98,7 +101,7 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     if volume.owner_id == identity.pk and invocation.may(identity, PUBLISH) and not why_not_copied(volume):
         dataset = identity.datasets.filter(name=volume.name).first()
         teams = sorted(
-            map(str, Team.objects.filter(pk__in=team_ids(identity)).select_related("organisation"))
+            map(str, Team.objects.filter(pk__in=list_team_ids(identity)).select_related("organisation"))
         )
         context |= {
             "may_publish": True,
@@ -113,7 +116,7 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
 @login_required
 def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a volume with its files."""
-    volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
+    volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         invoke(request, DELETE, {"Name": volume.name, "ID": volume.pk})
         messages.info(request, f"The volume {volume.name} is deleted. Its room will be free in a moment.")
@@ -125,7 +128,7 @@ def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
 @login_required
 def volume_assign(request: HttpRequest, pk: int) -> HttpResponse:
     """Say whose volume on another site this is."""
-    volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
+    volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
     with refusals_told(request):
         asked = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
         answer = invoke(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})

@@ -10,8 +10,8 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 from rest_framework.views import APIView
 
-from capabilities.caller import address_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.caller import get_caller_address
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.device.services import device_begin, device_claim
 
 NAME_MAX = 60
@@ -64,7 +64,7 @@ class LoginBeginView(DeviceView):
         given = LoginBeginSerializer(data=request.data)
         given.is_valid(raise_exception=True)
         code = device_begin(
-            given.validated_data["Challenge"], given.validated_data["Name"], address_of(request)
+            given.validated_data["Challenge"], given.validated_data["Name"], get_caller_address(request)
         )
         page = request.build_absolute_uri(reverse("device"))
         return Response({"Code": code, "Page": page, "WaitS": NUMBERS.device_login_wait_s})

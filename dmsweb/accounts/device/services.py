@@ -14,9 +14,9 @@ from datetime import timedelta
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.limits.locks import locked
-from capabilities.rules.numbers import NUMBERS
+from capabilities.limits.locks import hold_cache_lock
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from dmsweb.accounts.models import DeviceLogin
@@ -41,8 +41,8 @@ def device_begin(challenge: str, name: str, address: str) -> str:
             "invalid_request", "Challenge must be the SHA-256 of the secret, as 64 hex digits", status=422
         )
     now, address = timezone.now(), address_key(address)
-    with locked(WAITING.setting):
-        WAITING.demand(own=_valid().filter(address=address).count(), used=_valid().count())
+    with hold_cache_lock(WAITING.setting):
+        WAITING.require_capacity(own=_valid().filter(address=address).count(), used=_valid().count())
         # Strangers begin logins, so their rows do not wait for the retention.
         DeviceLogin.objects.filter(expires_at__lte=now).delete()
         return DeviceLogin.objects.create(

@@ -10,12 +10,17 @@ from django.db.models import QuerySet
 from django.urls import reverse
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Membership, TeamMembership
-from capabilities.people.services import MANAGERS, level_of, require_level, team_get
-from capabilities.rules.numbers import NUMBERS
+from capabilities.people.services import (
+    MANAGERS,
+    get_membership_level,
+    get_visible_team,
+    require_membership_level,
+)
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from dmsweb.accounts.models import PersonInvitation, User
 from dmsweb.accounts.roles import may_give, role_assign, role_get
 from dmsweb.accounts.services import digest_of, user_draft, user_keep
@@ -34,9 +39,9 @@ def invite(
         raise Refusal("invalid_request", text, status=422, reasons=(Reason("range", text, "Days"),))
     wanted = role_get(role)
     may_give(by, wanted.capabilities, f"the role {wanted}")
-    found = team_get(by, team) if team else None
+    found = get_visible_team(by, team) if team else None
     if found is not None:
-        require_level(by, found.organisation)
+        require_membership_level(by, found.organisation)
     secret = secrets.token_urlsafe(32)
     row = PersonInvitation.objects.create(
         digest=digest_of(secret),
@@ -71,11 +76,11 @@ def invitation_known(digest: str) -> PersonInvitation:
         raise _spent("this invitation is not known here, or has been withdrawn")
     if row.used_at is not None:
         raise _spent("this invitation has been used")
-    if row.created_by is not None and row.created_by.shut_out:
+    if row.created_by is not None and row.created_by.is_disabled:
         raise _spent("the account that made this invitation is disabled")
     if row.team is not None and row.created_by is not None:
         organisation = row.team.organisation
-        if level_of(row.created_by, organisation) not in MANAGERS:
+        if get_membership_level(row.created_by, organisation) not in MANAGERS:
             raise _spent(f"the person who made this invitation no longer manages {organisation}")
     if row.expires_at <= timezone.now():
         raise _spent(f"this invitation ended at {row.expires_at:%Y-%m-%d %H:%M} UTC")
@@ -112,7 +117,7 @@ def _use_up(row: PersonInvitation, user: User) -> None:
     if open_.update(used_at=timezone.now(), used_by=user) != 1:
         raise _spent("this invitation has been used")
     if row.team is not None:
-        identity = identity_for_user(user)
+        identity = ensure_user_identity(user)
         Membership.objects.get_or_create(organisation=row.team.organisation, identity=identity)
         TeamMembership.objects.get_or_create(team=row.team, identity=identity, defaults={"role": row.role})
 

@@ -12,7 +12,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods
 
-from capabilities.people.rules import description_of
+from capabilities.people.rules import describe_role
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_accept, invitation_find
 from dmsweb.accounts.login.views import BACKEND, remember_login, too_many
@@ -46,7 +46,7 @@ def invited(request: HttpRequest, secret: str) -> HttpResponse:
             return redirect("overview")
     context = {
         "invitation": row,
-        "about": description_of(row.role.name, row.role.title),
+        "about": describe_role(row.role.name, row.role.title),
         "refusal": refusal,
         "name": request.POST.get("name", row.name),
         "provider": provider_name(),

@@ -20,7 +20,7 @@ from django.shortcuts import render
 from django.urls import reverse
 from django.utils.http import url_has_allowed_host_and_scheme
 
-from capabilities.caller import address_of
+from capabilities.caller import get_caller_address
 from capabilities.key import custody
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_known, invitation_spend
@@ -47,7 +47,7 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
 
     def get_client_ip(self, request: HttpRequest) -> str:
         """Return the client's address as the audit log has it."""
-        return address_of(request) or UNKNOWN_ADDRESS
+        return get_caller_address(request) or UNKNOWN_ADDRESS
 
     def get_from_email(self) -> str:
         """Return the sender that the site's settings name."""

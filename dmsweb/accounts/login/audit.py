@@ -13,9 +13,9 @@ from allauth.socialaccount import signals as social
 from django.dispatch import receiver
 from django.http import HttpRequest
 
-from capabilities.caller import address_of
+from capabilities.caller import get_caller_address
 from capabilities.models import AuditEntry
-from capabilities.services import audit, identity_for_user
+from capabilities.services import ensure_user_identity, record_audit_entry
 from dmsweb.accounts.models import User
 
 PASSWORD, FACTOR, EMAIL, PROVIDER = (
@@ -35,12 +35,12 @@ EMAIL_DONE = {account.email_added: "added", account.email_removed: "removed"}
 
 
 def _note(request: HttpRequest | None, user: User, path: str, **said: str) -> None:
-    audit(
-        actor=identity_for_user(user).did,
+    record_audit_entry(
+        actor=ensure_user_identity(user).did,
         path=path,
         outcome=AuditEntry.Outcome.ALLOWED,
         source="web",
-        remote_addr=address_of(request) if request is not None else "",
+        remote_addr=get_caller_address(request) if request is not None else "",
         request=said,
     )
 

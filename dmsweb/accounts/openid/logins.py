@@ -13,12 +13,12 @@ from django.dispatch import receiver
 from django.http import HttpRequest
 from django.utils import timezone
 
-from capabilities.audit.recorder import recording
-from capabilities.caller import address_of
+from capabilities.audit.recorder import record_changes
+from capabilities.caller import get_caller_address
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, Identity, Membership, Team, TeamMembership
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import audit, identity_for_user
+from capabilities.services import ensure_user_identity, record_audit_entry
 from dmsweb.accounts.live import identity_changed
 from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.provider import PROVIDER, provider_groups
@@ -39,7 +39,7 @@ def provider_logged_in(request: HttpRequest, user: User, sociallogin: Any = None
     meant = provider_groups()
     if meant.rules:
         groups = groups_in(told, meant.claim, omits_empty=meant.omits_empty)
-        groups_apply(user, groups, address_of(request))
+        groups_apply(user, groups, get_caller_address(request))
     # The login ends after this time, because not every provider announces that it has locked somebody out.
     request.session.set_expiry(timezone.now() + timedelta(seconds=NUMBERS.oidc_login_max_s))
     UserSession.objects.create_from_request(request)
@@ -52,7 +52,7 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
 
     If the groups are unknown (None), the person loses nothing.
     """
-    identity, meant = identity_for_user(user), provider_groups()
+    identity, meant = ensure_user_identity(user), provider_groups()
     rules = meant.rules
     if groups is None:
         if any(rule.group != EVERYBODY for rule in rules):
@@ -63,7 +63,7 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
         places = TeamMembership.objects.filter(identity=identity).select_related("team__organisation")
         rules = tuple(for_everybody(rules, role_of(identity), {str(place.team) for place in places}))
         groups = frozenset()
-    with recording() as recorder, transaction.atomic():
+    with record_changes() as recorder, transaction.atomic():
         role = role_for(rules, groups)
         if role is not None and role != role_of(identity):
             _attempt(lambda: role_assign(user, role), f"the role {role} for {user}")
@@ -71,7 +71,7 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
             _attempt(lambda name=name, place=place: _team(identity, name, place), f"{name} for {user}")
     if changes := recorder.document():
         identity_changed(identity)
-        audit(
+        record_audit_entry(
             actor=identity.did,
             path=GROUPS,
             outcome=AuditEntry.Outcome.ALLOWED,
@@ -89,8 +89,8 @@ def logins_end(sub: str, sid: str) -> int:
     for login in logins:
         login.end()
     for user in {login.user for login in logins}:
-        audit(
-            actor=identity_for_user(user).did,
+        record_audit_entry(
+            actor=ensure_user_identity(user).did,
             path=ENDED,
             outcome=AuditEntry.Outcome.ALLOWED,
             source="web",

@@ -18,7 +18,7 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST
 from requests import RequestException
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.openid.adapter import CheckedAdapter, provider_get
 from dmsweb.accounts.openid.logins import logins_end
 from dmsweb.accounts.openid.rules.claims import key_known, logout_of

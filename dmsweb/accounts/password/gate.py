@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable, MutableMapping
 from typing import Any
 
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.limits.buckets import SharedBuckets
-from capabilities.rules.numbers import NUMBERS, Numbers
 from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, in_time, replayed
 from node.actors.rules.limits import address_key
 
@@ -44,9 +44,9 @@ class Places:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
         key = address_key(address)
         async with self._turn:
-            used = min(1.0, 1 - self._addresses.left(key) / self._addresses.burst)
+            used = min(1.0, 1 - self._addresses.estimate_remaining(key) / self._addresses.burst)
             places = math.ceil(self._most * (1 - KEPT * used))
-            if self._taken >= places or self._pace.left() < 1 - places:
+            if self._taken >= places or self._pace.estimate_remaining() < 1 - places:
                 return None
             wait_s = await asyncio.to_thread(self._queue, key, places)
             self._taken += wait_s is not None

@@ -12,13 +12,13 @@ from django.utils import timezone
 from knox.crypto import hash_token
 from knox.settings import CONSTANTS
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.people.rules import normal, path_faults
-from capabilities.rules.numbers import NUMBERS
+from capabilities.people.rules import check_capability_paths, normalize_capabilities
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.rules.times import DAY_S
-from capabilities.services import authorize, identity_for_user, scope_of
+from capabilities.services import authorize, ensure_user_identity, get_api_scope
 from deployments.access.exec.ssh_logins import revoke_ssh_logins
 from deployments.selectors import deployment_get
 from dmsweb.accounts.live import account_changed
@@ -46,9 +46,9 @@ def token_create(
         most = NUMBERS.api_token_lifetime_max_s / DAY_S
         raise _invalid("Days", f"the lifetime of a token must be more than 0 and at most {most:g} days")
     lifetime = timedelta(seconds=lifetime_s)
-    paths = normal(capabilities)
-    identity = identity_for_user(user)
-    if paths and (reasons := tuple(path_faults(paths))):
+    paths = normalize_capabilities(capabilities)
+    identity = ensure_user_identity(user)
+    if paths and (reasons := tuple(check_capability_paths(paths))):
         raise Refusal(
             "invalid_request", reasons[0].message, status=422, hint=reasons[0].hint, reasons=reasons
         )
@@ -61,11 +61,11 @@ def token_create(
                 hint="choose from the capabilities that `/me/` lists, or ask an administrator for another role",
                 capability=path,
             )
-    scope = scope_of(by) if by is not None else None
+    scope = get_api_scope(by) if by is not None else None
     if scope is not None and scope.until is not None and days is None:
         lifetime = min(lifetime, scope.until - now)
     only = deployment_get(by or identity, deployment).pk if deployment else ""
-    if scope is not None and (why := scope.beyond(paths, only, now + lifetime)):
+    if scope is not None and (why := scope.describe_excess(paths, only, now + lifetime)):
         raise Refusal(
             "not_authorized", why, status=403, hint="use a token with more rights, or the page API tokens"
         )

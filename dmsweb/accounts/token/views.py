@@ -8,11 +8,11 @@ from django.shortcuts import redirect, render
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods, require_POST
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
-from capabilities.people.rules import normal
+from capabilities.people.rules import normalize_capabilities
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import tokens_of
+from capabilities.selectors import list_held_tokens
 from capabilities.services import is_root
 from deployments.models import EXPECTED_TO_RUN
 from deployments.selectors import visible_to
@@ -39,7 +39,7 @@ def tokens(request: HttpRequest) -> HttpResponse:
             made = invoke(request, NEW, payload | ({"Days": form["days"]} if form.get("days") else {}))
         except Refusal as error:
             refusal = error
-    identity = identity_of(request)
+    identity = get_caller_identity(request)
     own = visible_to(identity).filter(EXPECTED_TO_RUN)
     context = {
         "tokens": tokens_live(request.user),  # type: ignore[arg-type]
@@ -68,4 +68,8 @@ def held_by(identity: Identity) -> list[str]:
     """Return the capabilities that a person can put into a token."""
     if is_root(identity):
         return ["/"]
-    return list(normal(path for token in tokens_of(identity.did) for path in token.capabilities))
+    return list(
+        normalize_capabilities(
+            path for token in list_held_tokens(identity.did) for path in token.capabilities
+        )
+    )

@@ -15,7 +15,7 @@ from typing import Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
@@ -273,14 +273,16 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
     if session.url:
         return session.call(path, payload)
     accounts(session)
-    from capabilities.selectors import site_identity
+    from capabilities.selectors import get_site_identity
     from node.actors.impact import Impact
     from node.actors.invocation import invoke
     from node.pages.live import settle
 
     def attempt(ask_first: bool) -> tuple[object, list[str]]:
         impact = Impact(ask_first)
-        response = invoke(identity=site_identity(), path=path, payload=payload, source="cli", impact=impact)
+        response = invoke(
+            identity=get_site_identity(), path=path, payload=payload, source="cli", impact=impact
+        )
         return response.wire(), impact.warnings
 
     answer = run_confirmed(session, attempt)
@@ -290,15 +292,15 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
 
 def note(path: str, request: dict[str, Any]) -> None:
     """Write an action that no behavior carried out to the audit log."""
-    from capabilities.anchor.contexts import name_of
-    from capabilities.audit.recorder import taken
-    from capabilities.selectors import site_identity
-    from capabilities.services import audit
+    from capabilities.anchor.contexts import resolve_context_name
+    from capabilities.audit.recorder import pop_recorded_changes
+    from capabilities.selectors import get_site_identity
+    from capabilities.services import record_audit_entry
 
     if "Context" in request:
-        request = request | {"Context": name_of(request["Context"])}
-    actor, done = site_identity().did, taken()
-    audit(actor=actor, path=path, outcome="allowed", source="cli", request=request, changes=done)
+        request = request | {"Context": resolve_context_name(request["Context"])}
+    actor, done = get_site_identity().did, pop_recorded_changes()
+    record_audit_entry(actor=actor, path=path, outcome="allowed", source="cli", request=request, changes=done)
 
 
 def accounts(session: Session) -> ModuleType:
@@ -316,7 +318,7 @@ def accounts(session: Session) -> ModuleType:
     import django
 
     django.setup()
-    from capabilities.audit.recorder import begin
+    from capabilities.audit.recorder import start_change_recording
     from dmsweb.accounts import services
     from dmsweb.database.schema import is_current
     from dmsweb.setup.prepare import prepare
@@ -327,7 +329,7 @@ def accounts(session: Session) -> ModuleType:
         prepared = prepare(session.output.log)
         if prepared.admin_password:
             session.output.log(f"the password of {ADMIN} is {prepared.admin_password}")
-    begin()
+    start_change_recording()
     return services
 
 

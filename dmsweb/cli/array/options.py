@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.chain.rules import after_members
 from dmsweb.cli.common.options import Seconds
@@ -123,4 +123,4 @@ def _lines(name: str) -> list[str]:
     try:
         return read_text(name, max_bytes=LINES_MAX_BYTES, hint=hint).removesuffix("\n").split("\n")
     except Refusal as refusal:
-        raise click.UsageError(f"--array-file {refusal.told}") from None
+        raise click.UsageError(f"--array-file {refusal.detail_with_hint}") from None

@@ -43,9 +43,9 @@ class Answered(Refusal):
         super().__init__(code, detail, status=status, hint=str(document.get("hint", "")))
         self.document = dict(document)
 
-    def problem(self) -> dict[str, Any]:
+    def to_problem(self) -> dict[str, Any]:
         """Return the site's document, with the standard members that it lacks."""
-        return super().problem() | self.document
+        return super().to_problem() | self.document
 
 
 @dataclass(slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import traceback
 
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
@@ -12,7 +12,7 @@ from dmsweb.home import Home
 
 def unexpected(error: Exception, home: Home) -> Refusal:
     """Return the refusal that explains `error`. For a fault of dms itself, `trace` holds the traceback."""
-    if full := disk_full(error, home.root):
+    if full := find_disk_full_refusal(error, home.root):
         return full
     if isinstance(error, OSError) and error.strerror:
         where = str(error.filename) if error.filename else ""

@@ -42,7 +42,7 @@ def run_confirmed(session: Session, attempt: Callable[[bool], tuple[Result, Sequ
     except Refusal as refusal:
         if refusal.code != AFFECTS_WORK:
             raise
-        accepted = refusal.problem()[FIELD]
+        accepted = refusal.to_problem()[FIELD]
         confirm_warnings(session, accepted)
         result, warnings = attempt(False)
     show_warnings(session, [warning for warning in warnings if warning not in accepted])
@@ -53,12 +53,12 @@ def change_confirmed(
     session: Session, path: str, change: Callable[[], Result], *, ask: bool = True
 ) -> Result:
     """Like `run_confirmed`, for a command that writes to the database itself what the behavior `path` would."""
-    from capabilities.selectors import site_identity
+    from capabilities.selectors import get_site_identity
     from node.actors.impact import Impact, watch_impact
 
     def attempt(ask_first: bool) -> tuple[Result, list[str]]:
         impact = Impact(ask_first and ask)
-        with watch_impact(path, site_identity(), impact):
+        with watch_impact(path, get_site_identity(), impact):
             result = change()
         return result, impact.warnings
 

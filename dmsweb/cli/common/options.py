@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import seconds
+from capabilities.rules.times import parse_span_seconds
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -41,7 +41,7 @@ class Seconds(Finite):
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the duration in seconds. Any other value is a usage error."""
-        span = seconds(str(value))
+        span = parse_span_seconds(str(value))
         return super().convert(value if span is None else span, param, ctx)
 
 

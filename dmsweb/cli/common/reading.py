@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.text import encoding_of, text_in
+from capabilities.rules.text import decode_text_file, detect_encoding
 
 MAX_BYTES: Final = 16 << 20
 TEXT_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
@@ -24,11 +24,11 @@ def read_text(name: str | Path, *, max_bytes: int = MAX_BYTES, hint: str = "") -
     if len(data) > max_bytes:
         raise _unreadable(name, f"it has more than {max_bytes >> 10} KiB", hint)
     try:
-        return text_in(data)
+        return decode_text_file(data)
     except UnicodeDecodeError as fault:
         line = data.count(b"\n", 0, fault.start) + 1
         raise _unreadable(
-            name, f"line {line} is not {encoding_of(data).upper()}", "save it as UTF-8"
+            name, f"line {line} is not {detect_encoding(data).upper()}", "save it as UTF-8"
         ) from None
 
 

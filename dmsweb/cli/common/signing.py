@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.anchor.rules.context import CapabilityContext
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey, Signer
 from capabilities.key.rules.wallet_accounts import is_ledger_context
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList
 from dmsweb.cli.common.session import Session
@@ -59,7 +59,7 @@ def signed_envelope(
         to=Handle() if topic else (destination(session, dest) if dest else own),
         behavior=behavior,
         sender=replace(
-            Handle.of_key(signer.public, f"user-{nonce}"), did=did_of(authority.public), host=own.host
+            Handle.of_key(signer.public, f"user-{nonce}"), did=encode_did_key(authority.public), host=own.host
         ),
         payload=payload,
         nonce=nonce,

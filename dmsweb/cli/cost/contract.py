@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from capabilities.rules import gojson
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments.billing.cost.rules.asking import Asked
 from deployments.billing.cost.rules.contract import short
 from deployments.billing.cost.rules.terms import (
@@ -152,8 +152,8 @@ def _asked(given: Mapping[str, Any]) -> Asked:
         resource_fees=dict(zip(RESOURCE_FEES, fees, strict=True)),
         unit=given["per"] or "",
         period=given["period"] or "",
-        start=given["start"] and point("--start", given["start"], now, ahead=True),
-        end=point("--end", given["end"], now, ahead=True),
+        start=given["start"] and parse_time_or_span("--start", given["start"], now, ahead=True),
+        end=parse_time_or_span("--end", given["end"], now, ahead=True),
         notice_s=None if given["no_notice"] else given["notice"],
         text=given["terms"],
         **{name: given[name] for name in ("currency", "fee", "periods", "cores", "memory", "disk", "gpus")},

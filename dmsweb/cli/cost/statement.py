@@ -175,8 +175,8 @@ def verify(session: Session, file: str) -> None:
         paper = SignedStatement.model_validate(
             gojson.loads(read_text(file).encode(), max_bytes=FILE_MAX_BYTES)
         )
-    except (ValidationError, gojson.JsonFault) as fault:
-        why = fault.detail if isinstance(fault, gojson.JsonFault) else _first(fault)
+    except (ValidationError, gojson.InvalidJsonError) as fault:
+        why = fault.detail if isinstance(fault, gojson.InvalidJsonError) else _first(fault)
         hint = f"{DMS} statement show ID --signed prints one"
         raise Refusal("invalid_statement", f"{file} is no statement: {why}", hint=hint) from None
     paper.verify()

@@ -182,7 +182,7 @@ def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: flo
         try:
             deleted.append(_delete(session, key, stops=force, volumes=False, dry_run=False, timeout=timeout))
         except Refusal as refusal:
-            problem = refusal.problem()
+            problem = refusal.to_problem()
             if refusal.code == NOT_ENDED:
                 problem["hint"] = f"{DMS} rm -f {shlex.quote(key)} stops it first"
             refused.append(problem)

@@ -93,7 +93,7 @@ def execute(
         payload |= {"EnsembleID": deployment, "AllocationName": _one_of(session, deployment, names)}
         code = carry(session, session.call(EXEC, payload)["Path"], use_tty)
     except Refusal as refusal:
-        document = refusal.problem()
+        document = refusal.to_problem()
         if session.json:
             session.output.json_line(document)
         session.output.problem(document)

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from capabilities.rules.times import point
+from capabilities.rules.times import parse_time_or_span
 from deployments.rules.outcomes import Outcome
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import age
@@ -49,8 +49,8 @@ def events(
         "node__name": node,
         "kind__in": kind,
         "actor": actor,
-        "at__gte": since and point("--since", since, now).isoformat(),
-        "at__lte": until and point("--until", until, now).isoformat(),
+        "at__gte": since and parse_time_or_span("--since", since, now).isoformat(),
+        "at__lte": until and parse_time_or_span("--until", until, now).isoformat(),
         "search": search,
         "ordering": sort,
     }

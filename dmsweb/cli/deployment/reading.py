@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.parse import Parsed, parse
 from deployments.spec.ensemble.problems import Mark, Problem, Report
 from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of

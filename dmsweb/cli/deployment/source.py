@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.names import NAME_MAX, name_of

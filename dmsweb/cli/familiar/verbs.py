@@ -6,7 +6,7 @@ import time
 
 import click
 
-from capabilities.rules.version import version as own_version
+from capabilities.rules.version import get_release_version
 from deployments.rules.states import TERMINAL
 from dmsweb.cli.common.completion import deployments_argument
 from dmsweb.cli.common.lacking import if_answered
@@ -62,8 +62,11 @@ def version(session: Session) -> None:
     with if_answered(session.output, "the releases of the machines are not known"):
         nodes = session.pages("/nodes/")
         machines = {node["name"]: node["release"] for node in nodes if node.get("release")}
-    lines = [f"dms {own_version()}", *(f"machine {name}: {release}" for name, release in machines.items())]
-    session.show({"version": own_version(), "machines": machines}, "\n".join(lines))
+    lines = [
+        f"dms {get_release_version()}",
+        *(f"machine {name}: {release}" for name, release in machines.items()),
+    ]
+    session.show({"version": get_release_version(), "machines": machines}, "\n".join(lines))
 
 
 @verb("help", help="Explain a command.")

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import DOTENV, NAMES, OVERRIDES
 from deployments.spec.translate import Files, Folders, Outline, Translation, outline, translate, variables_at

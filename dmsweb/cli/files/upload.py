@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import frame
 from deployments.spec.formats.ignore import Ignored
 from dmsweb.cli.common.patience import patiently

@@ -6,7 +6,7 @@ from typing import IO, Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.impact import confirm_warnings, show_warnings

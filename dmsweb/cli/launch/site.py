@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.testbed import bed, engine, site

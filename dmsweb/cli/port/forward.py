@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 from websockets.exceptions import InvalidHandshake, InvalidURI
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.outside import Unopened

@@ -62,9 +62,9 @@ def _filtered(command: Any) -> Any:
 def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
     """Read the log from the site's database. This verb needs no running site."""
     accounts(session)
-    from capabilities.audit.selectors import entries
+    from capabilities.audit.selectors import iter_audit_entries
 
-    items = list(entries(**filters, newest_first=True, limit=limit))
+    items = list(iter_audit_entries(**filters, newest_first=True, limit=limit))
 
     def people(out: Output) -> None:
         more = ["behavior", "reason"] if wide else []
@@ -80,12 +80,12 @@ def listing(session: Session, limit: int, wide: bool, **filters: Any) -> None:
 
 def _sentences(items: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return what each entry says, in the words of the page Audit."""
-    from capabilities.audit.selectors import names_of
+    from capabilities.audit.selectors import load_names_by_did
     from capabilities.models import AuditEntry
     from dmsweb.pages.audit import told
     from dmsweb.pages.templatetags.dms import short_ids
 
-    names = names_of(item["actor"] for item in items)
+    names = load_names_by_did(item["actor"] for item in items)
     rows = [AuditEntry(**{name: item[name] for name in SAYING}) for item in items]
     return [
         f"{names.get(row.actor) or row.actor[-12:]} {short_ids(''.join(part.text for part in said))}"
@@ -98,9 +98,9 @@ def _sentences(items: Sequence[Mapping[str, Any]]) -> list[str]:
 def export(session: Session, **filters: Any) -> None:
     """Print each entry as soon as it is read, because the log may be larger than the memory."""
     accounts(session)
-    from capabilities.audit.selectors import entries
+    from capabilities.audit.selectors import iter_audit_entries
 
-    for item in entries(**filters):
+    for item in iter_audit_entries(**filters):
         click.echo(json.dumps(item, sort_keys=True))
 
 
@@ -112,10 +112,10 @@ def export(session: Session, **filters: Any) -> None:
 def verifying(session: Session) -> None:
     """Seal the entries that have no seal yet, then check every seal and every entry."""
     accounts(session)
-    from capabilities.audit.services import seal_next, verify
+    from capabilities.audit.services import seal_pending_entries, verify_audit_log
 
-    seal_next()
-    verdict = verify()
+    seal_pending_entries()
+    verdict = verify_audit_log()
     document = asdict(verdict) | {"verified": not verdict.faults}
 
     def people(out: Output) -> None:

@@ -67,17 +67,17 @@ def chosen(given: dict[str, str | None]) -> tuple[str, str]:
 def did_of_subject(session: Session, subject: str) -> str:
     """Return the DID of `subject`: a DID, the name of an account, or a key on the wallet. Raises Refusal."""
     people = accounts(session)
-    from capabilities.anchor.contexts import ledger_did
-    from capabilities.key.rules.did import DidFault, key_of
+    from capabilities.anchor.contexts import resolve_wallet_did
+    from capabilities.key.rules.did import InvalidDidError, decode_did_key
 
     # An account may be called `ledger`, but no account's name contains a colon.
     if subject.startswith("ledger:"):
-        return ledger_did(subject)
+        return resolve_wallet_did(subject)
     if not subject.startswith("did:"):
         return str(people.user_get(subject).identity.did)
     try:
-        key_of(subject)
-    except DidFault as fault:
+        decode_did_key(subject)
+    except InvalidDidError as fault:
         raise Refusal("invalid_did", str(fault), hint=f"`{DMS} key did NAME` prints one") from None
     return subject
 
@@ -101,7 +101,7 @@ def read_tokens(text: str) -> tuple[Token, ...]:
 
     if not text.lstrip().startswith("{"):
         text = read_text(text, hint="give the JSON text, the name of a file, or - for standard input")
-    return TokenList.of_any(loads(text.encode(), max_bytes=LARGEST)).tokens
+    return TokenList.from_token_or_list(loads(text.encode(), max_bytes=LARGEST)).tokens
 
 
 @verb(
@@ -114,17 +114,19 @@ def read_tokens(text: str) -> tuple[Token, ...]:
 def new(session: Session, name: str, key_name: str) -> None:
     """Create a context and print the DID of its key."""
     accounts(session)
-    from capabilities.anchor.contexts import context_new, new_name_check
+    from capabilities.anchor.contexts import create_context, validate_new_context_name
     from capabilities.key.rules import keystore
     from capabilities.key.rules.keys import PrivateKey
     from capabilities.key.rules.wallet_accounts import is_ledger_context
     from dmsweb.cli.rights.key import key_path
 
-    new_name_check(name, key_name)
+    validate_new_context_name(name, key_name)
     wanted = key_name or name
     if not is_ledger_context(wanted) and not (path := key_path(session, wanted)).exists():
-        keystore.write(path, keystore.seal(wanted, PrivateKey.generate(), session.home.passphrase()))
-    made = context_new(name, key_name)
+        keystore.write_keystore(
+            path, keystore.seal_key(wanted, PrivateKey.generate(), session.home.passphrase())
+        )
+    made = create_context(name, key_name)
     note("/dms/cap/new", {"Context": made.name, "DID": made.did})
     session.show({"name": made.name, "did": made.did}, made.did)
 
@@ -136,15 +138,15 @@ def listing(session: Session, context: str) -> None:
     accounts(session)
     from django.utils import timezone
 
-    from capabilities.anchor.contexts import anchors_of, context_names, name_of
+    from capabilities.anchor.contexts import list_context_names, load_valid_anchors, resolve_context_name
     from capabilities.models import Token
-    from capabilities.rules.times import moment_of
-    from capabilities.selectors import site_context
-    from capabilities.token.services import ending
+    from capabilities.rules.times import ns_to_datetime
+    from capabilities.selectors import get_site_context
+    from capabilities.token.services import list_expiring_grants
 
-    did, anchors = anchors_of(context)
-    ending_soon = {row.pk for row in ending(timezone.now())}
-    given_by = ("", NODE) if context == NODE else (name_of(context),)
+    did, anchors = load_valid_anchors(context)
+    ending_soon = {row.pk for row in list_expiring_grants(timezone.now())}
+    given_by = ("", NODE) if context == NODE else (resolve_context_name(context),)
     rows = Token.objects.select_related("owner").filter(context__in=given_by).order_by("-pk")
     items = [
         {
@@ -160,8 +162,8 @@ def listing(session: Session, context: str) -> None:
         }
         for row in rows
     ]
-    ended = sorted(site_context().ended) if context == NODE else []
-    document = anchors.document(did) | {"context": context, "contexts": context_names(), "ended": ended}
+    ended = sorted(get_site_context().ended) if context == NODE else []
+    document = anchors.document(did) | {"context": context, "contexts": list_context_names(), "ended": ended}
 
     def people(out: Output) -> None:
         out.line(f"{context}: {did}")
@@ -169,7 +171,7 @@ def listing(session: Session, context: str) -> None:
             out.line(f"root     {root}")
         for kind, tokens in (("require", anchors.require), ("provide", anchors.provide)):
             for token in tokens:
-                end = moment_of(min(link.expires_ns for link in token.links()))
+                end = ns_to_datetime(min(link.expires_ns for link in token.iter_chain()))
                 who = f"{token.issuer} -> {token.subject}"
                 out.line(f"{kind}  {who}  {' '.join(token.capabilities)}  until {end:%Y-%m-%d}")
         for key in sorted(anchors.revoked):
@@ -199,10 +201,10 @@ def anchor(session: Session, context: str, **given: str | None) -> None:
     """Verify the given anchors and add them. If one is invalid, add none."""
     kind, value = chosen(given)
     accounts(session)
-    from capabilities.anchor.contexts import anchors_add
+    from capabilities.anchor.contexts import add_anchors
 
     entries = _entries(kind, value)
-    change_confirmed(session, "/dms/cap/anchor", lambda: anchors_add(context, **entries))
+    change_confirmed(session, "/dms/cap/anchor", lambda: add_anchors(context, **entries))
     note(f"/dms/cap/{kind}/anchor", {"Context": context, "Keys": _keys(entries)})
     answer = {"context": context, "anchored": sum(map(len, entries.values()))}
     session.show(answer, f"{context}: {answer['anchored']} added")
@@ -215,13 +217,13 @@ def remove(session: Session, context: str, **given: str | None) -> None:
     """Remove the given anchors. Exit with code 1 if the context has none of them."""
     kind, value = chosen(given)
     accounts(session)
-    from capabilities.anchor.contexts import anchor_named, anchors_remove
+    from capabilities.anchor.contexts import load_anchor_token, remove_anchors
 
     named = kind in ("require", "provide") and is_key(value)
     entries: dict[str, Any] = (
-        {kind: (anchor_named(context, kind, value),)} if named else _entries(kind, value)
+        {kind: (load_anchor_token(context, kind, value),)} if named else _entries(kind, value)
     )
-    gone = change_confirmed(session, "/dms/cap/remove", lambda: anchors_remove(context, **entries))
+    gone = change_confirmed(session, "/dms/cap/remove", lambda: remove_anchors(context, **entries))
     if not gone:
         hint = f"{DMS} cap list -c {context} lists its anchors"
         raise Refusal("not_found", f"{context} holds no such {kind}", status=404, hint=hint)
@@ -261,7 +263,7 @@ def load(session: Session, context: str, file: Path) -> None:
 
 
 def _entries(kind: str, value: str) -> dict[str, Any]:
-    """Return the given anchors as keyword arguments for `anchors_add` and `anchors_remove`."""
+    """Return the given anchors as keyword arguments for `add_anchors` and `remove_anchors`."""
     return {"roots": (value,)} if kind == "root" else {kind: read_tokens(value)}
 
 

@@ -50,10 +50,10 @@ def _told(out: Output, answer: answers.CapCheckResponse) -> None:
 @click.argument("tokens", metavar="TOKEN|FILE|-")
 def inspect(session: Session, tokens: str) -> None:
     """Draw each chain. Exit with code 1 if a link is not valid. This verb needs no site."""
-    from capabilities.token.rules.inspection import links
+    from capabilities.token.rules.inspection import inspect_token_chain
 
     now_ns = time.time_ns()
-    found = [[link.document() for link in links(one, now_ns)] for one in read_tokens(tokens)]
+    found = [[link.document() for link in inspect_token_chain(one, now_ns)] for one in read_tokens(tokens)]
     document = {"tokens": [{"links": chain, "holds": _holds(chain)} for chain in found]}
 
     def people(out: Output) -> None:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.rules.times import NS, point
+from capabilities.rules.times import NS, parse_time_or_span
 from dmsweb.cli.accounts.user import accounts, note
 from dmsweb.cli.common.impact import change_confirmed
 from dmsweb.cli.common.session import Session, verb
@@ -70,18 +70,18 @@ def grant(session: Session, context: str, **given: Any) -> None:
     """
     asked = _asked(session, default_days=DEFAULT_DAYS, **given)
     from capabilities import services
-    from capabilities.anchor.contexts import context_get, name_of, refuse_ended
-    from capabilities.selectors import site_identity
+    from capabilities.anchor.contexts import load_context, require_peers_not_ended, resolve_context_name
+    from capabilities.selectors import get_site_identity
     from capabilities.token.rules.tokens import TokenList
 
     if context == NODE and not asked["audience"]:
-        refuse_ended([asked["subject"]])
+        require_peers_not_ended([asked["subject"]])
         lifetime = timedelta(seconds=(asked["expires_ns"] - time.time_ns()) / NS)
         kept = {name: asked[name] for name in ("subject", "capabilities", "topics", "depth")}
-        token = services.grant(site_identity(), lifetime=lifetime, **kept)
+        token = services.grant_capabilities(get_site_identity(), lifetime=lifetime, **kept)
     else:
-        token = context_get(context).grant(_signer(session, context), **asked)
-        services.token_keep(token, name_of(context))
+        token = load_context(context).grant(_signer(session, context), **asked)
+        services.store_issued_token(token, resolve_context_name(context))
     _noted("grant", context, asked)
     session.output.json(TokenList((token,)).document())
 
@@ -102,10 +102,10 @@ def grant(session: Session, context: str, **given: Any) -> None:
 def delegate(session: Session, context: str, self_sign: Any, **given: Any) -> None:
     """Print the delegations as a token list. Without --days or --expiry, each ends with the token that it rests on."""
     asked = _asked(session, default_days=0.0 if self_sign == "no" else DEFAULT_DAYS, **given)
-    from capabilities.token.delegation import delegate_received
+    from capabilities.token.delegation import delegate_received_tokens
     from capabilities.token.rules.tokens import TokenList
 
-    minted = delegate_received(context, _signer(session, context), self_sign=self_sign, **asked)
+    minted = delegate_received_tokens(context, _signer(session, context), self_sign=self_sign, **asked)
     _noted("delegate", context, asked)
     session.output.json(TokenList(minted).document())
 
@@ -121,13 +121,13 @@ def revoke(session: Session, context: str, tokens: str) -> None:
     """Revoke tokens that the context's key has issued. For a token given as JSON, print its revocation."""
     accounts(session)
     from capabilities import services
-    from capabilities.anchor.contexts import anchors_add, anchors_of, context_get
+    from capabilities.anchor.contexts import add_anchors, load_context, load_valid_anchors
     from capabilities.models import Token
-    from capabilities.selectors import rows_of
+    from capabilities.selectors import select_token_by_key
     from capabilities.token.rules.tokens import TokenList
 
     named = is_key(tokens)
-    row = rows_of(tokens).first() if named else None
+    row = select_token_by_key(tokens).first() if named else None
     if tokens.isdigit():
         row = Token.objects.filter(pk=int(tokens)).first()
         if row is None:
@@ -136,24 +136,24 @@ def revoke(session: Session, context: str, tokens: str) -> None:
         signer = _signer(session, row.context) if row.context else None
         # Asking first needs a transaction, which must not wait for a hardware wallet.
         change_confirmed(
-            session, "/dms/cap/revoke", partial(services.revoke, row, signer), ask=signer is None
+            session, "/dms/cap/revoke", partial(services.revoke_issued_token, row, signer), ask=signer is None
         )
         note("/dms/cap/revoke", {"ID": row.pk})
         number, ways = row.pk, ways_after([(row.subject, row.capabilities)])
         answer = {"id": number, "revoked": True, "ways": ways}
         session.show(answer, lambda out: told(out, f"revoked {number}", ways))
         return
-    found = context_get(context)
+    found = load_context(context)
     key = _signer(session, context)
     if named:
-        _, held = anchors_of(context)
+        _, held = load_valid_anchors(context)
         listed = [one for one in (*held.require, *held.provide) if one.key == tokens]
         if not listed:
             raise not_found("token", tokens)
     else:
         listed = list(read_tokens(tokens))
     revocations = tuple(found.revoke(key, one) for one in listed)
-    change_confirmed(session, "/dms/cap/revoke", lambda: anchors_add(context, revoke=revocations))
+    change_confirmed(session, "/dms/cap/revoke", lambda: add_anchors(context, revoke=revocations))
     note("/dms/cap/revoke", {"Context": context, "Keys": [one.key for one in revocations]})
     session.output.json(TokenList(revocations).document())
     for line in ways_lines(ways_after((one.subject, one.capabilities) for one in listed)):
@@ -166,18 +166,20 @@ def revoke(session: Session, context: str, tokens: str) -> None:
 def waive(session: Session, context: str, tokens: str) -> None:
     """Print the waivers as a token list. People give up their own tokens on the page Capabilities."""
     accounts(session)
-    from capabilities.anchor.contexts import anchors_of
+    from capabilities.anchor.contexts import load_valid_anchors
     from capabilities.token import waiver
     from capabilities.token.rules.tokens import TokenList
 
     if is_key(tokens):
-        listed = [token for token in anchors_of(context)[1].provide if token.key == tokens]
+        listed = [token for token in load_valid_anchors(context)[1].provide if token.key == tokens]
         if not listed:
             raise not_found("token", tokens)
     else:
         listed = list(read_tokens(tokens))
     signer = _signer(session, context)
-    waivers = change_confirmed(session, "/dms/cap/waive", lambda: waiver.waive(listed, signer), ask=False)
+    waivers = change_confirmed(
+        session, "/dms/cap/waive", lambda: waiver.waive_tokens(listed, signer), ask=False
+    )
     note("/dms/cap/waive", {"Context": context, "Keys": [token.key for token in listed]})
     session.output.json(TokenList(waivers).document())
 
@@ -194,7 +196,7 @@ def renew(session: Session, number: int) -> None:
     from node.cap.behaviors.tokens import token_row
 
     row = token_row(number, "")
-    token = grants.renew(row, key=_signer(session, row.context) if row.context else None)
+    token = grants.renew_grant(row, key=_signer(session, row.context) if row.context else None)
     note("/dms/cap/renew", {"ID": number})
     session.output.json(TokenList((token,)).document())
 
@@ -231,10 +233,10 @@ def _asked(
 
 def _signer(session: Session, context: str) -> Signer:
     """Return the key of the context. For a key on a hardware wallet, ask the user to confirm on the device."""
-    from capabilities.anchor.contexts import context_key
+    from capabilities.anchor.contexts import load_context_signer
     from capabilities.key.rules.hardware_wallet import LedgerKey
 
-    key = context_key(context)
+    key = load_context_signer(context)
     if isinstance(key, LedgerKey):
         session.output.log(f"confirm on the hardware wallet: account {key.index}, {key.address}")
     return key
@@ -259,7 +261,7 @@ def _expires_ns(days: float | None, expiry: str) -> int:
         return 0
     now = datetime.now(UTC)
     try:
-        moment = point("--expiry", expiry, now, ahead=True)
+        moment = parse_time_or_span("--expiry", expiry, now, ahead=True)
     except Refusal as refusal:
         raise click.UsageError(f"{refusal.detail}; write {refusal.hint}") from None
     if moment <= now:

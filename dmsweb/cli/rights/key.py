@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from capabilities.key.rules import agent, keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey, Signer
 from capabilities.key.rules.wallet_accounts import is_ledger_context
 from capabilities.rules.product import DMS
@@ -54,7 +54,7 @@ def did(session: Session, name: str) -> None:
         _ledger_did(session, name)
         return
     found = signer_of(session, name)
-    answer = {"name": name, "did": did_of(found.public), "peer_id": found.public.peer_id()}
+    answer = {"name": name, "did": encode_did_key(found.public), "peer_id": found.public.peer_id()}
     session.show(answer, answer["did"])
 
 
@@ -90,19 +90,19 @@ def importing(session: Session, name: str, file: str, force: bool) -> None:
 def delete(session: Session, name: str, yes: bool) -> None:
     """Delete the keystore file if the passphrase opens it."""
     path = key_path(session, name)
-    keystore.read(path)
+    keystore.read_keystore(path)
     _spare_node(session, name)
     if not yes:
         _confirm(f"delete the key {name}? It cannot be restored", "--yes")
-    keystore.delete(path, session.home.passphrase())
-    agent.lock(session.home.socket)
+    keystore.delete_keystore(path, session.home.passphrase())
+    agent.lock_agent_keys(session.home.socket)
     session.show({"name": name, "deleted": True}, f"deleted {name}")
 
 
 @verb("lock", help="Make the running site forget the keys that it keeps unlocked for commands.", group=key)
 def lock(session: Session) -> None:
     """Lock all keys except the node's own. Each is unlocked again at its next use."""
-    answer = {"locked": agent.lock(session.home.socket)}
+    answer = {"locked": agent.lock_agent_keys(session.home.socket)}
     words = "locked" if answer["locked"] else "no running site keeps keys unlocked"
     session.show(answer, words)
 
@@ -111,14 +111,14 @@ def _ledger_did(session: Session, name: str) -> None:
     from dmsweb.cli.rights.key_ledger import ledger_of
 
     found = ledger_of(session, name)
-    whose = did_of(found.public)
+    whose = encode_did_key(found.public)
     answer = {"name": name, "did": whose, "account": found.index, "address": found.address}
     session.show(answer, whose)
 
 
 def key_path(session: Session, name: str) -> Path:
     """Return the keystore file of the key `name`. Raises Refusal if `name` is not valid."""
-    keystore.name_check(name)
+    keystore.validate_key_name(name)
     return session.home.path("key", f"{name}.json")
 
 
@@ -126,8 +126,8 @@ def signer_of(session: Session, name: str) -> Signer:
     """Return a signer for the key `name` of the keystore: the running site signs, or the key is unlocked here."""
     path, passphrase = key_path(session, name), session.home.passphrase()
     if name == keystore.USER and not path.exists():
-        keystore.read_or_make(path, passphrase)
-    return agent.signer(session.home.socket, path, passphrase)
+        keystore.load_or_create_key(path, passphrase)
+    return agent.open_agent_signer(session.home.socket, path, passphrase)
 
 
 def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None:
@@ -149,11 +149,11 @@ def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None
         _confirm(f"replace the key {name}? The old one cannot be restored", "--force")
     session.home.create()
     replaced = path.exists()
-    keystore.write(path, keystore.seal(name, secret, session.home.passphrase()))
+    keystore.write_keystore(path, keystore.seal_key(name, secret, session.home.passphrase()))
     if replaced:
-        agent.lock(session.home.socket)
+        agent.lock_agent_keys(session.home.socket)
     public = secret.public
-    answer = {"name": name, "did": did_of(public), "peer_id": public.peer_id(), "file": str(path)}
+    answer = {"name": name, "did": encode_did_key(public), "peer_id": public.peer_id(), "file": str(path)}
     session.show(answer, answer["did"])
 
 
@@ -206,4 +206,4 @@ def _unsealed(file: str) -> PrivateKey:
         if not sys.stdin.isatty():
             raise click.UsageError("DMS_IMPORT_PASSPHRASE must hold the file's passphrase")
         passphrase = click.prompt(f"passphrase of {file}", hide_input=True, err=True)
-    return keystore.unseal(keystore.read(Path(file)), str(passphrase))
+    return keystore.unseal_key(keystore.read_keystore(Path(file)), str(passphrase))

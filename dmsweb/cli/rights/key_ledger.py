@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from capabilities.key.rules import wallet_accounts
-from capabilities.key.rules.hardware_wallet import LedgerKey, ledger_key
+from capabilities.key.rules.hardware_wallet import LedgerKey, read_wallet_key
 from dmsweb.cli.common.output import table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.rights.key import key
@@ -25,7 +25,7 @@ key.add_command(alias)
 def set_(session: Session, name: str, account: int) -> None:
     """Write the alias. The previous file is kept beside the new one."""
     session.home.create()
-    before = wallet_accounts.alias_set(session.home.path(wallet_accounts.FILE), name, account)
+    before = wallet_accounts.set_wallet_alias(session.home.path(wallet_accounts.ALIASES_FILE), name, account)
     answer = {"alias": name, "account": account, "context": f"ledger:{account}", "before": before}
     was = "" if before in (None, account) else f" (it was account {before})"
     session.show(answer, f"ledger:{name} is account {account}{was}")
@@ -33,7 +33,9 @@ def set_(session: Session, name: str, account: int) -> None:
 
 @verb("list", help="List the aliases.", group=alias)
 def listing(session: Session) -> None:
-    found = sorted(wallet_accounts.aliases_read(session.home.path(wallet_accounts.FILE)).items())
+    found = sorted(
+        wallet_accounts.read_wallet_aliases(session.home.path(wallet_accounts.ALIASES_FILE)).items()
+    )
     answer = {"items": [{"alias": name, "account": index} for name, index in found], "total": len(found)}
     rows = [[name, str(index)] for name, index in found]
     session.show(answer, lambda out: out.table(table(["alias", "account"], rows)))
@@ -43,15 +45,15 @@ def listing(session: Session) -> None:
 @click.argument("name", metavar="ALIAS")
 def remove(session: Session, name: str) -> None:
     """Remove the alias from the file. The previous file is kept beside the new one."""
-    index = wallet_accounts.alias_remove(session.home.path(wallet_accounts.FILE), name)
+    index = wallet_accounts.remove_wallet_alias(session.home.path(wallet_accounts.ALIASES_FILE), name)
     answer = {"alias": name, "account": index, "removed": True}
     session.show(answer, f"removed ledger:{name}, which was account {index}")
 
 
 def ledger_of(session: Session, name: str) -> LedgerKey:
     """Ask the hardware wallet for the key that `name` means, and return it. Raises Refusal."""
-    return ledger_key(
-        wallet_accounts.ledger_index(
-            name, wallet_accounts.aliases_read(session.home.path(wallet_accounts.FILE))
+    return read_wallet_key(
+        wallet_accounts.resolve_wallet_account(
+            name, wallet_accounts.read_wallet_aliases(session.home.path(wallet_accounts.ALIASES_FILE))
         )
     )

@@ -35,7 +35,7 @@ def submit_one_off(
     except Refusal as refusal:
         if refusal.code != "dependency_not_ready":
             raise
-        names = [reason["path"] for reason in refusal.problem()["errors"]]
+        names = [reason["path"] for reason in refusal.to_problem()["errors"]]
     start_and_wait(session, payload["ID"], names, yes=yes, timeout_s=payload.get("DeadlineSeconds", START_S))
     return call_agreed(session, RUN, payload, yes=yes)
 

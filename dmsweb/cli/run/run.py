@@ -339,8 +339,8 @@ def run(
         code = Watch(session, key, timeout, feeder, back, tty=tty).to_the_end(remove)
     except Refusal as refusal:
         if session.json:
-            session.output.json(refusal.problem())
-        session.output.problem(refusal.problem())
+            session.output.json(refusal.to_problem())
+        session.output.problem(refusal.to_problem())
         code = EXIT_OURS
     session.exit(code)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.problems import Report
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
 from deployments.spec.ensemble.text.placeholders import HELD

@@ -179,7 +179,7 @@ class Watch:
         except Refusal as refusal:
             if refusal.code in OVER | {NOT_YET}:
                 return
-            self.session.output.problem(refusal.problem())
+            self.session.output.problem(refusal.to_problem())
             self._shut_down()
             code = 0
         self.attached = True

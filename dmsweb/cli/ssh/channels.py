@@ -140,7 +140,7 @@ class Command(asyncssh.SSHServerSession[bytes]):
                     await self._show(terminal, output)
                     channel.exit(terminal.exit_code or 0)
             except Refusal as refusal:
-                channel.write_stderr(f"dms: {clean(refusal.told)}\r\n".encode())
+                channel.write_stderr(f"dms: {clean(refusal.detail_with_hint)}\r\n".encode())
                 channel.exit(EXIT_OURS)
                 if refusal.status in FINAL_STATUSES:
                     channel.get_connection().disconnect(asyncssh.DISC_BY_APPLICATION, refusal.detail)

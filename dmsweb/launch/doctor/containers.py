@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from capabilities.rules.full_disk import fullest
+from capabilities.rules.full_disk import find_least_free_folder
 from dmsweb.launch.doctor.check import Check
 from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
 
@@ -91,7 +91,7 @@ def engine_folder() -> Path | None:
     except OSError:
         return None
     here = facts.get("KernelVersion") == platform.release()
-    return fullest(Traits.of({}, facts).folders()) if here else None
+    return find_least_free_folder(Traits.of({}, facts).folders()) if here else None
 
 
 def abilities() -> Check | None:

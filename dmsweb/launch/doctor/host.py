@@ -12,7 +12,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS, RETIRED
+from capabilities.config.numbers import NUMBERS, RETIRED_VARIABLES
 from capabilities.rules.product import DMS
 from dmsweb.env import env_text
 from dmsweb.home import Home
@@ -201,7 +201,7 @@ def proxy() -> Check:
 
 def retired_settings() -> Check | None:
     """Name the variables that are set for a mechanism which this release does not have."""
-    if not (names := [name for name in RETIRED if name in os.environ]):
+    if not (names := [name for name in RETIRED_VARIABLES if name in os.environ]):
         return None
     return Check(
         "settings",

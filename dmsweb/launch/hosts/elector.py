@@ -19,7 +19,7 @@ from dataclasses import asdict
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.env import env_text
 from dmsweb.launch.hosts.election import SOCKET_VARIABLE, Outcome

@@ -57,17 +57,17 @@ def kit_pack(home: Home, key: PrivateKey, own: Membership, broker_port: int) -> 
 
 def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
     """Make `home` that of a host. The key that a worker node has there stays the key of its node."""
-    passphrase, cost = home.passphrase(), custody.sealing_cost()
+    passphrase, cost = home.passphrase(), custody.choose_scrypt_cost()
     site_file, own_file = home.path("key", f"{custody.KEY_NAME}.json"), home.path(*custody.OWN_FILE)
     if site_file.exists() and not own_file.exists():
         site_file.rename(own_file)
     _keep_copy(site_file)  # the home may be that of another site's host
-    own_key = keystore.read_or_make(own_file, passphrase, cost)
+    own_key = keystore.load_or_create_key(own_file, passphrase, cost)
     site_key = PrivateKey.unmarshal(bytes.fromhex(kit["key"]))
-    keystore.write(site_file, keystore.seal(custody.KEY_NAME, site_key, passphrase, cost))
+    keystore.write_keystore(site_file, keystore.seal_key(custody.KEY_NAME, site_key, passphrase, cost))
     for name in kit["files"].keys() & FILES:
         _keep_copy(home.path(name), kit["files"][name])
-        keystore.replace(home.path(name), kit["files"][name])
+        keystore.write_private_file(home.path(name), kit["files"][name])
     address = own_address(site.database_url)
     shown = f"[{address}]" if ":" in address else address
     broker = (
@@ -83,7 +83,7 @@ def kit_unpack(home: Home, kit: Kit, site: shared.Shared) -> None:
 def _keep_copy(path: Path, new_text: str = "") -> None:
     """Copy a secret that is about to be replaced. The former site of this home may have rows that need it."""
     if path.exists() and path.read_text() != new_text:
-        keystore.replace(path.with_name(f"{path.name}.before-{time.time_ns()}"), path.read_text())
+        keystore.write_private_file(path.with_name(f"{path.name}.before-{time.time_ns()}"), path.read_text())
 
 
 def own_address(database_url: str) -> str:

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.launch.processes.forking import PR_SET_PDEATHSIG, Forkable, Forked, die_with
 from dmsweb.launch.processes.table import start_ticks
 

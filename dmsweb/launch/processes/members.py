@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.home import Home
 from dmsweb.launch.processes import table
 
@@ -62,7 +62,9 @@ def enter(home: Home, name: str, migrations: str) -> Path:
 
     master = multiprocessing.parent_process()
     pid = os.getpid()
-    member = Member(name, pid, table.start_ticks(pid), version(), migrations, master.pid if master else None)
+    member = Member(
+        name, pid, table.start_ticks(pid), get_release_version(), migrations, master.pid if master else None
+    )
     folder = home.path("run", "members")
     folder.mkdir(mode=0o700, exist_ok=True)
     # The file gets its name when it is locked and complete, so that nobody takes it for that of an ended process.

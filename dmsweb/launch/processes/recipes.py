@@ -7,7 +7,7 @@ import socket
 import sys
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.home import Home
 from dmsweb.launch import shared

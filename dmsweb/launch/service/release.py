@@ -23,7 +23,7 @@ from pathlib import Path, PurePath
 
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from dmsweb.launch.service import places
 
 RELEASES = places.CODE / "releases"
@@ -47,7 +47,7 @@ def copy(say: Callable[[str], object]) -> Path:
     """Copy the running code and its packages to the folder of this release, unless it exists; return the folder."""
     own = dict(_own_files())
     build = _digest(own)
-    folder = RELEASES / f"{version()}-{build}"
+    folder = RELEASES / f"{get_release_version()}-{build}"
     if folder.is_dir():
         return folder
     say(f"copying release {folder.name} to {folder}")

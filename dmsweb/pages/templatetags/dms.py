@@ -16,7 +16,7 @@ from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from capabilities.people.services import team_ids
+from capabilities.people.services import list_team_ids
 from deployments.models import Deployment
 from deployments.rules.reasons import NONE_SO_LARGE
 from deployments.selectors import lacks_on, visible_to
@@ -90,7 +90,7 @@ def place(context: template.Context, name: str, *args: Any) -> str:
 def team_groups(context: template.Context) -> str:
     """Return the live groups of the person's teams, separated by spaces."""
     identity = context.get("identity")
-    return " ".join(f"team.{pk}" for pk in team_ids(identity)) if identity is not None else ""
+    return " ".join(f"team.{pk}" for pk in list_team_ids(identity)) if identity is not None else ""
 
 
 @register.simple_tag

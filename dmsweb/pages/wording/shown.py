@@ -10,7 +10,7 @@ from django.urls import reverse
 from django.utils.html import escape, format_html, format_html_join
 from django.utils.safestring import SafeString
 
-from capabilities.audit.selectors import names_of
+from capabilities.audit.selectors import load_names_by_did
 from deployments.pages.tabs.head import PATHS
 from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
@@ -53,7 +53,7 @@ def with_links(sentence: str, may: May) -> SafeString:
 
 def _worded(text: str) -> str:
     dids = DID.findall(text)
-    names = names_of(dids) if dids else {}
+    names = load_names_by_did(dids) if dids else {}
     return LONG_ID.sub(lambda found: names.get(found[0]) or short(found[0]), in_page_words(text))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from string import punctuation
 from urllib.parse import quote
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 
 LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 LOCAL = "localhost"
@@ -37,7 +37,7 @@ def service_host(host: str, name: str, domain: str) -> str | None:
     On this machine every name below `localhost` leads here. Elsewhere the operator must have set a domain.
     """
     at, port = split(host)
-    if loopback(at.strip("[]")):
+    if is_loopback_host(at.strip("[]")):
         return f"{name}.{LOCAL}{port}"
     return f"{name}.{domain}{port}" if domain else None
 

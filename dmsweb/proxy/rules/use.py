@@ -12,7 +12,7 @@ from collections.abc import Hashable
 from enum import Enum, auto
 from typing import Final
 
-from capabilities.rules.cache import Recent
+from capabilities.rules.cache import LruCache
 from dmsweb.proxy.rules.headers import SAFE, Headers, service_token
 
 # The page that waits for a wake asks with this header.
@@ -65,7 +65,7 @@ class Polls:
     """Remembers what tabs have sent lately. In doubt something is no poll, because a sleep loses what is in memory."""
 
     def __init__(self, size: int) -> None:
-        self._times = Recent[int, tuple[float, ...]](size)
+        self._times = LruCache[int, tuple[float, ...]](size)
 
     def has_request(self, service: Hashable, method: str, target: bytes, length: bytes, now: float) -> bool:
         """Note a request, and say whether it is a poll. A time in its query only passes caches."""

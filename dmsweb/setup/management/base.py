@@ -23,13 +23,13 @@ class SiteCommand(BaseCommand):
         try:
             return super().execute(*args, **options)
         except Refusal as refusal:
-            raise CommandError(refusal.told) from refusal
+            raise CommandError(refusal.detail_with_hint) from refusal
         except SetUpFault as fault:
             raise CommandError(str(fault)) from fault
         except OperationalError as error:
             if error.__cause__ is not None and getattr(error.__cause__, "sqlstate", "") is None:
                 # PostgreSQL gives each of its errors a code, so this one is of the connection.
-                raise CommandError(unreachable(error).told) from error
+                raise CommandError(unreachable(error).detail_with_hint) from error
             raise
 
     def progress(self, text: str) -> None:

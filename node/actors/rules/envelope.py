@@ -12,20 +12,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import Signer
 from capabilities.rules.gojson import (
     UINT64_MAX,
-    JsonFault,
-    bytes_of,
+    InvalidJsonError,
     loads,
-    members,
     quote,
     quote_bytes,
-    text_of,
-    uint64_of,
-    well_formed,
+    read_json_bytes,
+    read_json_fields,
+    read_json_string,
+    read_json_uint64,
+    replace_surrogates,
 )
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import EMPTY, Handle
 from node.logger.rules.traceparent import TRACE_HEADER, foreign_parent
@@ -79,25 +79,25 @@ class Envelope:
     @classmethod
     def from_document(cls, document: Any) -> Envelope:
         """Return the envelope in a JSON value. Raise the fault of the member that is wrong."""
-        get = members(document, _MEMBERS, "envelope").get
+        get = read_json_fields(document, _MEMBERS, "envelope").get
         options = get("opt")
-        option = members({} if options is None else options, _OPTIONS, "opt").get
+        option = read_json_fields({} if options is None else options, _OPTIONS, "opt").get
         to, sender = get("to"), get("from")
         envelope = cls(
             EMPTY if to is None else Handle.parse(to),
-            text_of(get("be"), "be"),
+            read_json_string(get("be"), "be"),
             EMPTY if sender is None else Handle.parse(sender),
-            uint64_of(get("nonce"), "nonce"),
-            uint64_of(option("exp"), "opt.exp"),
-            text_of(option("cont"), "opt.cont"),
-            text_of(option("topic"), "opt.topic"),
-            bytes_of(get("msg"), "msg"),
-            bytes_of(get("cap"), "cap") or b"",
-            bytes_of(get("sig"), "sig") or b"",
+            read_json_uint64(get("nonce"), "nonce"),
+            read_json_uint64(option("exp"), "opt.exp"),
+            read_json_string(option("cont"), "opt.cont"),
+            read_json_string(option("topic"), "opt.topic"),
+            read_json_bytes(get("msg"), "msg"),
+            read_json_bytes(get("cap"), "cap") or b"",
+            read_json_bytes(get("sig"), "sig") or b"",
             foreign_parent(get(TRACE_HEADER)),
         )
         if max(len(envelope.behavior), len(envelope.reply_to), len(envelope.topic)) > _PATH_MAX:
-            raise JsonFault("a behavior or topic is too long", f"At most {_PATH_MAX} characters.")
+            raise InvalidJsonError("a behavior or topic is too long", f"At most {_PATH_MAX} characters.")
         return envelope
 
     @property
@@ -166,9 +166,9 @@ class Envelope:
             self,
             to=_well_formed(self.to),
             sender=_well_formed(self.sender),
-            behavior=well_formed(self.behavior),
-            reply_to=well_formed(self.reply_to),
-            topic=well_formed(self.topic),
+            behavior=replace_surrogates(self.behavior),
+            reply_to=replace_surrogates(self.reply_to),
+            topic=replace_surrogates(self.topic),
         )
         return replace(fit, signature=private_key.sign(fit.signed_bytes()))
 
@@ -234,7 +234,7 @@ class Envelope:
             return None
         try:
             return loads(self.message, max_bytes=max_bytes)
-        except JsonFault as fault:
+        except InvalidJsonError as fault:
             raise EnvelopeFault("invalid_message", f"invalid message: msg: {fault.detail}") from None
 
 
@@ -276,4 +276,4 @@ def compose(
 def _well_formed(handle: Handle) -> Handle:
     if handle.host.isascii() and handle.inbox.isascii():
         return handle
-    return replace(handle, host=well_formed(handle.host), inbox=well_formed(handle.inbox))
+    return replace(handle, host=replace_surrogates(handle.host), inbox=replace_surrogates(handle.inbox))

@@ -8,11 +8,16 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, TypedDict
 
-from capabilities.key.rules.did import did_of, key_of
-from capabilities.key.rules.keys import KeyFault, KeyType, PublicKey
-from capabilities.rules.gojson import members, quote, text_of
+from capabilities.key.rules.did import decode_did_key, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, KeyType, PublicKey
+from capabilities.rules.gojson import quote, read_json_fields, read_json_string
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.token_format import DidObject, did_document, did_parse, did_text
+from capabilities.token.rules.token_format import (
+    DidObject,
+    build_did_object,
+    format_did_json,
+    parse_did_object,
+)
 
 ROOT_INBOX = "root"
 _MEMBERS = frozenset({"id", "did", "addr"})
@@ -79,7 +84,7 @@ class Handle:
     @property
     def id_did(self) -> str:
         """The did:key of the id; empty when there is none. Tokens in messages name it as their subject."""
-        return "" if self.public_key is None else did_of(self.public_key)
+        return "" if self.public_key is None else encode_did_key(self.public_key)
 
     def id_text(self) -> str:
         """Return the id as it goes over the wire: base32 of libp2p's protobuf of the key."""
@@ -96,7 +101,7 @@ class Handle:
             address["inbox"] = self.inbox
         return {
             "id": {"pub": self.id_text()},
-            "did": did_document(self.did),
+            "did": build_did_object(self.did),
             "addr": address,
         }
 
@@ -105,7 +110,7 @@ class Handle:
         if not self._json:
             address = [f'"host":{quote(self.host)}'] if self.host else []
             address += [f'"inbox":{quote(self.inbox)}'] if self.inbox else []
-            text = f'{{"id":{{"pub":"{self.id_text()}"}},"did":{did_text(self.did)},"addr":{{{",".join(address)}}}}}'
+            text = f'{{"id":{{"pub":"{self.id_text()}"}},"did":{format_did_json(self.did)},"addr":{{{",".join(address)}}}}}'
             object.__setattr__(self, "_json", text)
         return self._json
 
@@ -115,15 +120,19 @@ class Handle:
     @classmethod
     def parse(cls, document: Any) -> Handle:
         """Return the handle in a JSON object. Raise HandleFault, or the fault of the part that is wrong."""
-        value = members(document, _MEMBERS, "handle")
+        value = read_json_fields(document, _MEMBERS, "handle")
         identity, address = value.get("id"), value.get("addr")
-        pub = "" if identity is None else text_of(members(identity, _ID, "id").get("pub"), "id.pub")
-        parts = {} if address is None else members(address, _ADDRESS, "addr")
+        pub = (
+            ""
+            if identity is None
+            else read_json_string(read_json_fields(identity, _ID, "id").get("pub"), "id.pub")
+        )
+        parts = {} if address is None else read_json_fields(address, _ADDRESS, "addr")
         return _handle(
             pub,
-            did_parse(value.get("did"), "did"),
-            text_of(parts.get("host"), "addr.host"),
-            text_of(parts.get("inbox"), "addr.inbox"),
+            parse_did_object(value.get("did"), "did"),
+            read_json_string(parts.get("host"), "addr.host"),
+            read_json_string(parts.get("inbox"), "addr.inbox"),
         )
 
     @classmethod
@@ -132,23 +141,23 @@ class Handle:
         match = _TEXT.fullmatch(text)
         if match is None:
             raise HandleFault(f"{text[:200]!r} is not its text form", "<id DID>[<DID>]@<host>:<inbox>")
-        key = key_of(match["id"]) if match["id"] else None
+        key = decode_did_key(match["id"]) if match["id"] else None
         pub = "" if key is None else b32encode(key.marshal()).decode("ascii")
-        return _handle(pub, did_parse({"uri": match["did"]}, "did"), match["host"], match["inbox"])
+        return _handle(pub, parse_did_object({"uri": match["did"]}, "did"), match["host"], match["inbox"])
 
     @classmethod
     def of_key(cls, key: PublicKey, inbox: str = ROOT_INBOX) -> Handle:
         """Return the handle of the actor whose id, DID and host all come from one key."""
-        return cls(key, did_of(key), key.peer_id(), inbox)
+        return cls(key, encode_did_key(key), key.peer_id(), inbox)
 
     @classmethod
     def of_did(cls, did: str) -> Handle:
-        """Return the root actor's handle of the node with this did:key; DidFault when it carries no key."""
-        return cls.of_key(key_of(did))
+        """Return the root actor's handle of the node with this did:key; InvalidDidError when it carries no key."""
+        return cls.of_key(decode_did_key(did))
 
     @classmethod
     def of_peer_id(cls, peer_id: str) -> Handle:
-        """Return the root actor's handle of the node with this peer id; KeyFault when it carries no key."""
+        """Return the root actor's handle of the node with this peer id; InvalidKeyError when it carries no key."""
         return cls.of_key(PublicKey.from_peer_id(peer_id))
 
 
@@ -167,7 +176,7 @@ def _key_of_id(text: str) -> PublicKey:
         raise HandleFault("id.pub is not base32", "Unused bits are zero.")
     try:
         return PublicKey.unmarshal((number >> spare).to_bytes(size, "big"))
-    except KeyFault as fault:
+    except InvalidKeyError as fault:
         raise HandleFault(fault.detail, fault.hint) from None
 
 

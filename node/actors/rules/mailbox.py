@@ -64,10 +64,10 @@ class Mailbox:
         with self._lock:
             if self._stopped:
                 raise _closed()
-            if not self._senders.has_room(sender, self._depth):
+            if not self._senders.has_capacity(sender, self._depth):
                 raise Refusal(
                     "mailbox_full",
-                    f"the mailbox is full for this sender: {self._senders.of(sender)} of their messages wait, and "
+                    f"the mailbox is full for this sender: {self._senders.count_held(sender)} of their messages wait, and "
                     f"each may use half of what the others leave of {self._depth} (DMS_MAILBOX_DEPTH)",
                     status=503,
                     hint="send it again in a moment; it has not been handled",

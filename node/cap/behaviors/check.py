@@ -10,13 +10,13 @@ from typing import Any
 from pydantic import Field
 
 from capabilities.anchor import contexts
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import CONTEXT, site_context, tokens_of
+from capabilities.selectors import CONTEXT, get_site_context, list_held_tokens
 from capabilities.token.rules import access_check
-from capabilities.token.rules.access_check import Answer
-from capabilities.token.rules.inspection import LinkDocument, links
+from capabilities.token.rules.access_check import AccessCheckResult
+from capabilities.token.rules.inspection import LinkDocument, inspect_token_chain
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -81,23 +81,23 @@ def answered(
     `sent` are tokens that `who` sends with its messages, besides those that this site knows.
     """
     known_key(who)
-    now_ns, site = time.time_ns(), site_context()
-    context = site if on == site.did else contexts.context_get(name or CONTEXT)
+    now_ns, site = time.time_ns(), get_site_context()
+    context = site if on == site.did else contexts.load_context(name or CONTEXT)
     sent = (*sent, *door.sent_by(who))
     if on in ("", context.did) and context.did == site.did:
         answer = door.decided(who, can, sent)
     elif on in ("", context.did):
-        held, option = tokens_of(who), f"-c {name} "
-        answer = access_check.on_this_node(context, who, can, held, now_ns, sent=sent, option=option)
+        held, option = list_held_tokens(who), f"-c {name} "
+        answer = access_check.check_local_access(context, who, can, held, now_ns, sent=sent, option=option)
     else:
         known_key(on, "On")
         context = site
-        answer = access_check.on_other_node(site, who, can, on, sent, now_ns)
+        answer = access_check.check_remote_access(site, who, can, on, sent, now_ns)
         # The other site answers this site only questions about this site.
         if who == site.did:
-            offered = tuple(access_check.usable_delegations(site, sent, who, can, on, now_ns, []))
+            offered = tuple(access_check.iter_usable_delegations(site, sent, who, can, on, now_ns, []))
             answer = _asked(answer, who, can, on, offered)
-    chain = links(answer.chain[0], now_ns, context.anchors.revoked) if answer.chain else ()
+    chain = inspect_token_chain(answer.chain[0], now_ns, context.anchors.revoked) if answer.chain else ()
     return CapCheckResponse(
         allowed=answer.allowed,
         why=answer.why,
@@ -108,7 +108,9 @@ def answered(
     )
 
 
-def _asked(answer: Answer, who: str, can: str, on: str, offered: tuple[Token, ...]) -> Answer:
+def _asked(
+    answer: AccessCheckResult, who: str, can: str, on: str, offered: tuple[Token, ...]
+) -> AccessCheckResult:
     """Ask the site `on` and return its answer. If it gives none, return `answer`, with the reason if it is uncertain.
 
     The site is asked even if the chain is good: it may have revoked a token or blocked this site.
@@ -125,12 +127,12 @@ def _asked(answer: Answer, who: str, can: str, on: str, offered: tuple[Token, ..
         there = isinstance(refusal, RefusedThere) and refusal.members["signed"]
         if there and refusal.code == "peer_blocked":
             unblock = f"at {on}: {DMS} peers unblock {who}"
-            return Answer(
+            return AccessCheckResult(
                 False, refusal.detail, missing="the removal of the block there", commands=(unblock,)
             )
         if there and refusal.code == CODE:
             again = (f"at {on}: {DMS} invite", f"here: {DMS} join LINK")
-            return Answer(False, refusal.detail, missing="a new invitation", commands=again)
+            return AccessCheckResult(False, refusal.detail, missing="a new invitation", commands=again)
         may_not_ask = there and refusal.members.get("capability") == CHECK
         let = (f"or, so that it may answer, at {on}: {DMS} cap grant {who} {CHECK}",) if may_not_ask else ()
         return _unconfirmed(answer, refusal.detail, let)
@@ -141,12 +143,12 @@ def _asked(answer: Answer, who: str, can: str, on: str, offered: tuple[Token, ..
     if not said["Allowed"]:
         missing = answer.missing or f"a delegation of {can} to {who} that {on} still accepts"
         commands = answer.commands or (f"at {on}: {DMS} cap grant {who} {can}",)
-        return Answer(False, why, missing=missing, commands=commands)
+        return AccessCheckResult(False, why, missing=missing, commands=commands)
     used = next((given for given in offered if given.key in _keys(said.get("Chain"))), None)
-    return Answer(True, why, tuple(used.links()) if used else ())
+    return AccessCheckResult(True, why, tuple(used.iter_chain()) if used else ())
 
 
-def _unconfirmed(answer: Answer, why: str, commands: tuple[str, ...] = ()) -> Answer:
+def _unconfirmed(answer: AccessCheckResult, why: str, commands: tuple[str, ...] = ()) -> AccessCheckResult:
     """Return the answer of this site alone. If it is not certain, add `why` the other site gave none."""
     if answer.allowed:
         return answer
@@ -184,9 +186,9 @@ def cap_inspect(call: Call, request: CapInspectRequest) -> CapInspectResponse:
 
     `/dms/cap/check` says whether a node accepts the chain.
     """
-    now_ns, revoked = time.time_ns(), site_context().anchors.revoked
+    now_ns, revoked = time.time_ns(), get_site_context().anchors.revoked
     found = []
-    for token in TokenList.of_any(request.token).tokens:
-        chain = [link.document() for link in links(token, now_ns, revoked)]
+    for token in TokenList.from_token_or_list(request.token).tokens:
+        chain = [link.document() for link in inspect_token_chain(token, now_ns, revoked)]
         found.append(Inspected(links=chain, holds=all(link["holds"] for link in chain)))
     return CapInspectResponse(tokens=found)

@@ -11,19 +11,19 @@ from pydantic import Field
 
 from capabilities import services
 from capabilities.anchor import contexts
-from capabilities.key.rules.did import DidFault, key_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import InvalidDidError, decode_did_key
 from capabilities.models import Identity
 from capabilities.models import Token as TokenRow
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
-from capabilities.selectors import CONTEXT, rows_of, site_context
+from capabilities.selectors import CONTEXT, get_site_context, select_token_by_key
 from capabilities.token import services as grants
-from capabilities.token.delegation import delegate_received
-from capabilities.token.revocations import revocations_accept
-from capabilities.token.rules.token_format import TokenListDocument, check_path, did_document
+from capabilities.token.delegation import delegate_received_tokens
+from capabilities.token.revocations import accept_revocations
+from capabilities.token.rules.token_format import TokenListDocument, build_did_object, validate_token_path
 from capabilities.token.rules.tokens import Token, TokenList
-from capabilities.token.waiver import waive_own
+from capabilities.token.waiver import waive_own_token
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -166,9 +166,9 @@ def cap_list(call: Call, request: CapListRequest) -> CapListResponse:
     name = request.context or CONTEXT
     if name != CONTEXT and not call.is_root:
         raise not_found("context", name)
-    did, anchors = contexts.anchors_of(name)
-    ended = sorted(site_context().ended) if name == CONTEXT else ()
-    listed = [did_document(one) for one in ended]
+    did, anchors = contexts.load_valid_anchors(name)
+    ended = sorted(get_site_context().ended) if name == CONTEXT else ()
+    listed = [build_did_object(one) for one in ended]
     return CapListResponse(context=name, ended=listed, **anchors.document(did))
 
 
@@ -242,11 +242,11 @@ def revoke_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
 )
 def cap_remove(call: Call, request: CapRemoveRequest) -> CapRemoveResponse:
     """Remove a require or provide anchor from the node's context."""
-    token = contexts.anchor_named(CONTEXT, request.kind, request.key)
+    token = contexts.load_anchor_token(CONTEXT, request.kind, request.key)
     if request.kind == "provide":
-        contexts.anchors_remove(CONTEXT, provide=(token,))
+        contexts.remove_anchors(CONTEXT, provide=(token,))
         return CapRemoveResponse()
-    contexts.anchors_remove(CONTEXT, require=(token,))
+    contexts.remove_anchors(CONTEXT, require=(token,))
     return CapRemoveResponse(ways=ways_left(token.subject, token.capabilities) if call.is_root else [])
 
 
@@ -266,7 +266,7 @@ def cap_grant(call: Call, request: CapGrantRequest) -> CapTokensResponse:
             status=403,
             hint="delegate capabilities that you hold yourself: /dms/cap/delegate",
         )
-    return _given(call.node.identity, request, request.lifetime_s, services.grant)
+    return _given(call.node.identity, request, request.lifetime_s, services.grant_capabilities)
 
 
 @behavior(
@@ -282,7 +282,7 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     The new token rests on the token that gives these capabilities, and ends with it.
     """
     if not request.anchor:
-        return _given(call.invoker, request, request.lifetime_s or LONGEST_S, services.delegate)
+        return _given(call.invoker, request, request.lifetime_s or LONGEST_S, services.delegate_capabilities)
     if not call.is_root:
         raise Refusal(
             "not_authorized",
@@ -291,9 +291,9 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
             hint="leave Anchor out to delegate capabilities that you hold yourself",
         )
     _checked(request)
-    issued = delegate_received(
+    issued = delegate_received_tokens(
         CONTEXT,
-        services.key_of_identity(call.node.identity),
+        services.load_identity_signer(call.node.identity),
         subject=request.subject,
         capabilities=request.capabilities,
         expires_ns=time.time_ns() + int(request.lifetime_s * 1e9) if request.lifetime_s else 0,
@@ -316,7 +316,7 @@ def cap_revoke(call: Call, request: CapRevokeRequest) -> CapRevokeResponse:
     row = token_row(request.id, request.key)
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
-    revocation = TokenList((services.revoke(row),)).document()
+    revocation = TokenList((services.revoke_issued_token(row),)).document()
     ways = ways_left(row.subject, row.capabilities) if call.is_root else []
     return CapRevokeResponse(token=revocation, ways=ways)
 
@@ -333,7 +333,9 @@ def cap_waive(call: Call, request: CapWaiveRequest) -> CapTokensResponse:
 
     A root may give up what another site granted to the node. This cannot be undone.
     """
-    return CapTokensResponse(token=TokenList(waive_own(call.invoker, request.id, request.key)).document())
+    return CapTokensResponse(
+        token=TokenList(waive_own_token(call.invoker, request.id, request.key)).document()
+    )
 
 
 @behavior(
@@ -349,14 +351,14 @@ def cap_renew(call: Call, request: CapRevokeRequest) -> CapTokensResponse:
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
     by = None if row.issuer == call.node.identity.did or call.is_root else call.invoker
-    return CapTokensResponse(token=TokenList((grants.renew(row, by),)).document())
+    return CapTokensResponse(token=TokenList((grants.renew_grant(row, by),)).document())
 
 
 def known_key(did: str, field: str = "Who") -> None:
     """Refuse a text that is not a DID with a key in it."""
     try:
-        key_of(did)
-    except DidFault as fault:
+        decode_did_key(did)
+    except InvalidDidError as fault:
         hint = f"`{DMS} key did NAME` prints one"
         reason = Reason("invalid_did", fault.detail, field, hint=hint)
         raise Refusal("invalid_did", fault.detail, hint=hint, reasons=(reason,)) from None
@@ -364,7 +366,7 @@ def known_key(did: str, field: str = "Who") -> None:
 
 def token_row(number: int, key: str) -> TokenRow:
     """Return the token with this number or key that this node has issued. Raises Refusal."""
-    row = (rows_of(key) if key else TokenRow.objects.filter(pk=number)).first()
+    row = (select_token_by_key(key) if key else TokenRow.objects.filter(pk=number)).first()
     if row is None:
         refusal = not_found("token", key or str(number))
         refusal.hint = f"`{DMS} cap list` shows the tokens of this node; only the issuer can revoke a token"
@@ -378,7 +380,7 @@ def _checked(request: CapGiveRequest) -> None:
     for field, paths in (("Capabilities", request.capabilities), ("Topics", request.topics)):
         for path in paths:
             try:
-                check_path(path, "capability")
+                validate_token_path(path, "capability")
             except Refusal as fault:
                 fault.reasons = (Reason(fault.code, fault.detail, field, hint=fault.hint),)
                 raise
@@ -388,7 +390,7 @@ def _given(
     giver: Identity, request: CapGiveRequest, lifetime_s: float, give: Callable[..., Token]
 ) -> CapTokensResponse:
     _checked(request)
-    contexts.refuse_ended([request.subject])
+    contexts.require_peers_not_ended([request.subject])
     token = give(
         giver,
         request.subject,
@@ -405,7 +407,7 @@ def _anchored(
 ) -> CapAnchorResponse:
     _may_trust(call, require)
     by = None if call.is_root else call.invoker
-    contexts.anchors_add(CONTEXT, require=require, provide=provide, revoke=revoke, by=by)
+    contexts.add_anchors(CONTEXT, require=require, provide=provide, revoke=revoke, by=by)
     return CapAnchorResponse()
 
 
@@ -428,7 +430,7 @@ def _may_trust(call: Call, require: Iterable[Token]) -> None:
 def tokens_in(document: dict[str, Any], field: str) -> tuple[Token, ...]:
     """Return the tokens in the member `field` of a request. Raises Refusal that names the field."""
     try:
-        return TokenList.of_any(document).tokens
+        return TokenList.from_token_or_list(document).tokens
     except Refusal as fault:
         fault.reasons = (Reason(fault.code, fault.detail, field),)
         raise
@@ -457,6 +459,6 @@ class RevokeBroadcastResponse(Message):
 )
 def revoke_broadcast(call: Call, request: RevokeBroadcastRequest) -> RevokeBroadcastResponse:
     """Accept revocations: the revoked tokens are invalid at once, and this site tells other sites."""
-    tokens = TokenList.of_document(request.token).tokens
+    tokens = TokenList.from_document(request.token).tokens
     by = "" if call.is_root else call.invoker.did
-    return RevokeBroadcastResponse(added=revocations_accept(tokens, by=by))
+    return RevokeBroadcastResponse(added=accept_revocations(tokens, by=by))

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final, TypedDict
 from zoneinfo import ZoneInfo
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
 from node.capability.rules.comparator import weights_read
 from node.capability.rules.money import Money, Unclear

@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 # The supervisor gives it to the leader's processes.
 TERM_VARIABLE: Final = "DMS_TERM"

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from capabilities.audit.rules import CREDENTIALS
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from node.logger.rules.context import bound
 
 HIDDEN: Final = "(hidden)"
@@ -104,7 +104,7 @@ def document(record: logging.LogRecord) -> dict[str, Any]:
             continue
         if name not in PLAIN and name not in line and not name.startswith("_"):
             line[name] = hidden(str(value)) if isinstance(value, str) or not _plain(value) else value
-    if record.exc_info and (full := disk_full(record.exc_info[1])):
+    if record.exc_info and (full := find_disk_full_refusal(record.exc_info[1])):
         line["message"] = f"{line['message']}: {full.detail}. {full.hint}"
     elif record.exc_info and record.exc_info[0] is not None:
         line["exception"] = _bounded(logging.Formatter().formatException(record.exc_info))

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import httpx
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.logger.rules.lines import Writer, document, process_name
 from node.logger.rules.responses import TOO_LARGE, Outcome, outcome
 from node.logger.rules.settings import LoggerConfig

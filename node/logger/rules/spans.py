@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
-from capabilities.rules.cache import Recent
-from capabilities.rules.gojson import well_formed
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.cache import LruCache
+from capabilities.rules.gojson import replace_surrogates
 from node.logger.rules.context import bind, bound
 from node.logger.rules.lines import Writer, hidden, process_name
 from node.logger.rules.settings import LoggerConfig
@@ -65,7 +65,7 @@ class Traces:
         self._to: tuple[str, str, int] = ("", "", 0)
         self._provider: TracerProvider | None = None
         self._lock = threading.Lock()
-        self._sizes: Recent[str, int] = Recent(TRACES_COUNTED)
+        self._sizes: LruCache[str, int] = LruCache(TRACES_COUNTED)
         self.sent = 0
         self.dropped = 0
         self.fault = ""
@@ -230,7 +230,7 @@ def label(*, within: str = "", **members: str) -> None:
 
 
 def _attributes(members: Mapping[str, str]) -> dict[str, str]:
-    return {f"dms.{key}": well_formed(value[:VALUE_MAX]) for key, value in members.items() if value}
+    return {f"dms.{key}": replace_surrogates(value[:VALUE_MAX]) for key, value in members.items() if value}
 
 
 def _propagator() -> TraceContextTextMapPropagator:

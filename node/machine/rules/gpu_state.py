@@ -8,7 +8,7 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.quantities import show_bytes

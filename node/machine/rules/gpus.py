@@ -18,7 +18,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final, TypedDict, cast
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.machine.rules.quantities import GIB
 
 # The program of NVIDIA's container toolkit that an engine calls for containers with GPUs.

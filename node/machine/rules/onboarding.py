@@ -25,7 +25,7 @@ MIB: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The numbers of the checks; the defaults of the product are in `capabilities.rules.numbers`."""
+    """The numbers of the checks; the defaults of the product are in `capabilities.config.numbers`."""
 
     min_centicores: int = 100
     min_percent: int = 10

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
 from node.image.services import images_held
 from node.machine.rules.gpu_state import NO_FAULTS, find_gpu_states

@@ -21,7 +21,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.snapshot import outdate, read_once
+from capabilities.rules.snapshot import invalidate_cached_reads, read_once
 from node.machine.rules import ledger as rules
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import Usage, UsageDocument
@@ -329,7 +329,7 @@ def _drop(lines: Any, ports_of: Sequence[str] = ()) -> int:
     if names and PortReservation.objects.filter(allocation_id__in=names).delete()[0]:
         ports_pass_on({node_id for _, _, node_id in found})
     if found:
-        outdate()
+        invalidate_cached_reads()
         Reservation.objects.filter(pk__in=[pk for pk, _, _ in found]).delete()
         # The data that these allocations wrote to volumes now counts in the ledger by itself.
         volumes_settle((name for _, name, _ in found), {node_id for _, _, node_id in found})

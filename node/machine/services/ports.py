@@ -11,10 +11,10 @@ from uuid import UUID
 from django.db import IntegrityError, transaction
 from django.db.models import Q
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from node.machine.rules.instances import public_id
 from node.machine.rules.ports import LOOPBACK, PortRange, PortRanges, draw, port_at, static_reasons
 from node.models import Node, Peer, PortReservation, Reservation
@@ -199,7 +199,11 @@ class PortAllocator:
             return ""
         if port in self._sites:
             return self._sites[port]
-        return OUTSIDE.port_holder(port, sees_all(asker)) if OUTSIDE.port_holder is not None else ""
+        return (
+            OUTSIDE.port_holder(port, can_see_all_deployments(asker))
+            if OUTSIDE.port_holder is not None
+            else ""
+        )
 
     def _hold(self, allocation_id: str, ports: Sequence[int]) -> None:
         rows = [

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 SECRET_PREFIX: Final = "whsec_"  # noqa: S105 - the specification's prefix
 SECRET_BYTES: Final = 32

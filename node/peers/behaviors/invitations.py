@@ -8,7 +8,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import not_found
 from capabilities.rules.times import DAY_S
 from capabilities.token.rules.token_format import TokenListDocument

@@ -11,9 +11,9 @@ from typing import Any, Literal, TypedDict
 
 from pydantic import Field
 
-from capabilities.key.rules.did import did_of, key_of
-from capabilities.key.rules.keys import KeyFault, PublicKey
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import decode_did_key, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, PublicKey
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.envelope import Envelope
@@ -244,8 +244,8 @@ def _names(peer_ids: Iterable[str]) -> dict[str, str]:
     """Return the names of the known sites among these peers, by peer id."""
     dids = {}
     for peer_id in peer_ids:
-        with suppress(KeyFault):  # the id of a long key holds only its hash
-            dids[did_of(PublicKey.from_peer_id(peer_id))] = peer_id
+        with suppress(InvalidKeyError):  # the id of a long key holds only its hash
+            dids[encode_did_key(PublicKey.from_peer_id(peer_id))] = peer_id
     known = Peer.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
     return {dids[did]: name for did, name in known}
 
@@ -255,7 +255,7 @@ def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
     """List the sites that are known here, whether they answer, and how they are reached."""
     live, members = network_view.connected(), network_view.members()
     page = Peer.objects.all()[request.offset : request.offset + request.limit]
-    ids = {peer: key_of(peer.did).peer_id() for peer in page}
+    ids = {peer: decode_did_key(peer.did).peer_id() for peer in page}
     names = _names({live[one]["relay"] for one in ids.values() if one in live and live[one]["relay"]})
     return PeersListResponse(
         peers=[entry_of(peer, live.get(one), members.get(one), names) for peer, one in ids.items()],

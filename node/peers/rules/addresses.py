@@ -8,20 +8,20 @@ from dataclasses import dataclass, replace
 from typing import Any, Self, TypedDict
 from urllib.parse import urlsplit
 
-from capabilities.key.rules.did import DidFault, did_of, key_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.gojson import (
-    JsonFault,
-    bytes_of,
+    InvalidJsonError,
     dumpb,
-    members,
     quote_bytes,
-    text_of,
-    texts_of,
-    uint64_of,
+    read_json_bytes,
+    read_json_fields,
+    read_json_string,
+    read_json_strings,
+    read_json_uint64,
 )
-from capabilities.rules.hosts import loopback
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.token_format import DidObject
 from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
@@ -53,7 +53,7 @@ def address_check(text: str, *, plain: bool = False) -> str:
         raise Refusal(
             "bad_address", f"{text[:200]!r} contains characters that an address cannot have", hint=HINT
         )
-    if parts.scheme == "http" and not (plain or loopback(host)):
+    if parts.scheme == "http" and not (plain or is_loopback_host(host)):
         raise Refusal(
             "plain_http",
             f"http://{host} is another machine, and plain HTTP is allowed only within this one",
@@ -71,7 +71,7 @@ def place_check(text: str, *, of: str = "") -> str:
     if not is_multiaddr(text):
         return address_check(text, plain=True)
     found = multiaddr_check(text, peer=True)
-    if of and peer_of(found) != key_of(of).peer_id():
+    if of and peer_of(found) != decode_did_key(of).peer_id():
         raise Refusal("bad_address", f"{found[:200]} is not an address of {of}")
     return found
 
@@ -137,7 +137,7 @@ class AddressRecord:
     ) -> Self:
         """Return the record of the site whose key is `key`, valid for `address_record_lifetime_s` seconds."""
         ends_ns = now_ns + int(NUMBERS.address_record_lifetime_s * 1_000_000_000)
-        did = did_of(key.public)
+        did = encode_did_key(key.public)
         draft = cls(did, name[:_NAME_MAX], peers, tuple(addresses), now_ns, ends_ns, tls=tls)
         return replace(draft, signature=key.sign(draft.signed_bytes()))
 
@@ -148,23 +148,25 @@ class AddressRecord:
         `clock_off_ns`: how far the signer's clock is ahead of ours.
         """
         try:
-            get = members(document, _MEMBERS, "record").get
-            did = text_of(members(get("did"), frozenset({"uri"}), "did").get("uri"), "did.uri")
+            get = read_json_fields(document, _MEMBERS, "record").get
+            did = read_json_string(
+                read_json_fields(get("did"), frozenset({"uri"}), "did").get("uri"), "did.uri"
+            )
             peers = get("peers") or {}
             if not isinstance(peers, dict) or len(peers) > NUMBERS.peer_addresses_max:
-                raise JsonFault("peers is not an object or is too large", "map peer ids to DIDs")
+                raise InvalidJsonError("peers is not an object or is too large", "map peer ids to DIDs")
             record = cls(
                 did,
-                text_of(get("name"), "name")[:_NAME_MAX],
-                {str(peer): text_of(value, "peers") for peer, value in peers.items()},
-                texts_of(get("addresses"), "addresses"),
-                uint64_of(get("issued"), "issued"),
-                uint64_of(get("exp"), "exp"),
-                bytes_of(get("sig"), "sig") or b"",
+                read_json_string(get("name"), "name")[:_NAME_MAX],
+                {str(peer): read_json_string(value, "peers") for peer, value in peers.items()},
+                read_json_strings(get("addresses"), "addresses"),
+                read_json_uint64(get("issued"), "issued"),
+                read_json_uint64(get("exp"), "exp"),
+                read_json_bytes(get("sig"), "sig") or b"",
                 pin_check(get("tls")),
             )
-            key = key_of(did)
-        except (JsonFault, DidFault) as fault:
+            key = decode_did_key(did)
+        except (InvalidJsonError, InvalidDidError) as fault:
             raise _wrong(fault.detail, fault.hint) from None
         if len(record.addresses) > NUMBERS.peer_addresses_max:
             raise _wrong(f"{len(record.addresses)} addresses", f"at most {NUMBERS.peer_addresses_max}")
@@ -182,11 +184,11 @@ class AddressRecord:
 
 
 def pin_check(value: Any) -> str:
-    """Return the fingerprint of a certificate, empty when there is none; JsonFault when it is not valid."""
+    """Return the fingerprint of a certificate, empty when there is none; InvalidJsonError when it is not valid."""
     if value is None or value == "":
         return ""
     if not isinstance(value, str) or not _PIN.fullmatch(value):
-        raise JsonFault("tls is not a SHA-256 in hex", "64 characters of 0-9 and a-f")
+        raise InvalidJsonError("tls is not a SHA-256 in hex", "64 characters of 0-9 and a-f")
     return value
 
 

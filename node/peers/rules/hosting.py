@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from capabilities.rules.hosts import loopback
+from capabilities.rules.hosts import is_loopback_host
 
 WITHOUT = "this site uses only HTTPS"
 ASKING = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
@@ -18,4 +18,4 @@ def wanted() -> bool:
 def at_once(bind: str) -> bool:
     """Say whether a site needs the host before it knows another one: a setting asks, or other machines can reach it."""
     asked = any(os.environ.get(name, "").strip() for name in ASKING)
-    return asked or os.environ.get("DMS_ADVERTISE") == "none" or not loopback(bind)
+    return asked or os.environ.get("DMS_ADVERTISE") == "none" or not is_loopback_host(bind)

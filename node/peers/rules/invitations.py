@@ -13,24 +13,24 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
-from capabilities.key.rules.did import DidFault, did_of, key_of
-from capabilities.key.rules.keys import KeyFault, PrivateKey
+from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
 from capabilities.rules.gojson import (
-    JsonFault,
-    bytes_of,
+    InvalidJsonError,
     dumpb,
     loads,
-    members,
     quote_bytes,
-    text_of,
-    texts_of,
-    uint64_of,
+    read_json_bytes,
+    read_json_fields,
+    read_json_string,
+    read_json_strings,
+    read_json_uint64,
 )
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.times import moment_of
+from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.chains import implies
-from capabilities.token.rules.token_format import TokenFault, check_path
+from capabilities.token.rules.token_format import TokenError, validate_token_path
 from node.peers.rules.addresses import pin_check, place_check
 
 PAGE = "/join/"
@@ -76,8 +76,8 @@ def offered(paths: Iterable[str], member: str = "") -> tuple[str, ...]:
     found = dict.fromkeys([*BASE, *paths])
     for path in found:
         try:
-            check_path(path, "capability")
-        except TokenFault as fault:
+            validate_token_path(path, "capability")
+        except TokenError as fault:
             said = (Reason("path", fault.detail, member),)
             raise Refusal("invalid_request", fault.detail, hint=fault.hint, reasons=said) from None
         if path not in BASE and any(implies(path, never) or implies(never, path) for never in NEVER):
@@ -110,7 +110,7 @@ class Link:
     @property
     def holder(self) -> str:
         """The DID of the key in the link, by which the inviting site recognises it."""
-        return did_of(self.key.public)
+        return encode_did_key(self.key.public)
 
     def _unsigned(self) -> dict[str, Any]:
         return {
@@ -144,23 +144,23 @@ class Link:
             raise _wrong("this is not an invitation link")
         try:
             data = urlsafe_b64decode(packed + "=" * (-len(packed) % 4))
-            get = members(loads(data, max_bytes=_LINK_MAX), _MEMBERS, "link").get
+            get = read_json_fields(loads(data, max_bytes=_LINK_MAX), _MEMBERS, "link").get
             if get("v") != 1:
                 raise _wrong(f"its version is {get('v')!r}, this site reads version 1")
             link = cls(
-                text_of(get("did"), "did"),
-                text_of(get("name"), "name")[:64],
-                tuple(place_check(address) for address in texts_of(get("at"), "at")),
-                PrivateKey.unmarshal(bytes_of(get("key"), "key") or b""),
-                uint64_of(get("exp"), "exp"),
-                uint64_of(get("until"), "until"),
-                texts_of(get("can"), "can"),
-                texts_of(get("want"), "want"),
-                bytes_of(get("sig"), "sig") or b"",
+                read_json_string(get("did"), "did"),
+                read_json_string(get("name"), "name")[:64],
+                tuple(place_check(address) for address in read_json_strings(get("at"), "at")),
+                PrivateKey.unmarshal(read_json_bytes(get("key"), "key") or b""),
+                read_json_uint64(get("exp"), "exp"),
+                read_json_uint64(get("until"), "until"),
+                read_json_strings(get("can"), "can"),
+                read_json_strings(get("want"), "want"),
+                read_json_bytes(get("sig"), "sig") or b"",
                 pin_check(get("tls")),
             )
-            signer = key_of(link.did)
-        except (JsonFault, KeyFault, DidFault) as fault:
+            signer = decode_did_key(link.did)
+        except (InvalidJsonError, InvalidKeyError, InvalidDidError) as fault:
             raise _wrong(f"it is damaged ({fault.detail})") from None
         except ValueError:
             raise _wrong("it is damaged, or not an invitation link") from None
@@ -188,7 +188,7 @@ def proof_bytes(holder: str, record_signature: bytes) -> bytes:
 
 def day(ns: int) -> str:
     """Return a moment as text for people."""
-    return f"{moment_of(ns):%Y-%m-%d %H:%M} UTC"
+    return f"{ns_to_datetime(ns):%Y-%m-%d %H:%M} UTC"
 
 
 def _wrong(detail: str) -> Refusal:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from ipaddress import ip_address
 
-from capabilities.key.rules.keys import KeyFault, PublicKey
+from capabilities.key.rules.keys import InvalidKeyError, PublicKey
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
@@ -89,7 +89,7 @@ def _host(text: str, parts: list[str]) -> list[str]:
 def _known(text: str, peer_id: str) -> None:
     try:
         PublicKey.from_peer_id(peer_id)
-    except KeyFault as fault:
+    except InvalidKeyError as fault:
         raise _bad(text, f"its peer id cannot be read: {fault.detail}") from None
 
 

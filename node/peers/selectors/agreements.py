@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from capabilities.rules.times import moment_of
-from capabilities.selectors import site_context
-from capabilities.token.rules.access_check import on_this_node
-from capabilities.token.rules.chains import allow_delegation, implies
+from capabilities.rules.times import ns_to_datetime
+from capabilities.selectors import get_site_context
+from capabilities.token.rules.access_check import check_local_access
+from capabilities.token.rules.chains import allows_delegation, implies
 from capabilities.token.rules.tokens import Token
 from node.cap.shown import shown_by
 from node.models import Peer
@@ -18,13 +18,13 @@ from node.peers.rules.invitations import words_of
 
 def agreements() -> dict[str, dict[str, Any]]:
     """Return for each other DID what `they` may do here, what `we` may do there, and `until` when."""
-    context = site_context()
+    context = get_site_context()
     found: dict[str, dict[str, Any]] = {}
 
     def add(did: str, side: str, token: Token) -> None:
         entry = found.setdefault(did, {"they": [], "we": [], "until": None})
         entry[side] += [(path, words_of(path)) for path in token.capabilities]
-        ends = moment_of(token.expires_ns)
+        ends = ns_to_datetime(token.expires_ns)
         entry["until"] = ends if entry["until"] is None else min(entry["until"], ends)
 
     for token in context.anchors.require:
@@ -38,12 +38,12 @@ def agreements() -> dict[str, dict[str, Any]]:
 
 def let_in_by_others(peers: Iterable[Peer]) -> dict[str, list[tuple[str, str]]]:
     """Return what sites may do here with tokens of other sites, by DID, as a check of their messages decides it."""
-    context, now_ns = site_context(), time.time_ns()
+    context, now_ns = get_site_context(), time.time_ns()
     return {
         did: [
             (path, words_of(path))
             for path in dict.fromkeys(path for token in shown for path in token.capabilities)
-            if on_this_node(context, did, path, (), now_ns, sent=shown).allowed
+            if check_local_access(context, did, path, (), now_ns, sent=shown).allowed
         ]
         for did, shown in shown_by(peer.did for peer in peers).items()
         if shown
@@ -55,9 +55,9 @@ def may_ask(path: str, now_ns: int) -> bool:
 
     A site that has joined the issuer, too, accepts such a delegation. Nobody else knows which sites have.
     """
-    context = site_context()
+    context = get_site_context()
     return any(
-        allow_delegation(
+        allows_delegation(
             token,
             issuer=context.did,
             audience="",
@@ -72,7 +72,7 @@ def may_ask(path: str, now_ns: int) -> bool:
 
 def allowed_at(path: str, now_ns: int) -> set[str]:
     """Return the DIDs of the sites that let this one call `path`."""
-    context = site_context()
+    context = get_site_context()
     return {
         token.issuer
         for token in context.anchors.provide

@@ -10,7 +10,7 @@ from functools import cached_property
 
 from capabilities.models import Identity
 from capabilities.people.naming import require_unique
-from capabilities.services import end_of
+from capabilities.services import get_did_suffix
 from node.models import Peer
 from node.selectors import own_site_name
 
@@ -64,7 +64,7 @@ def told_apart(name: str, did: str) -> str:
 def identity_name(did: str) -> str:
     """Return the name for the identity of another site's DID: the name of the site, else the end of the DID."""
     name = site_name(did)
-    return end_of(did) if name == did else name[:NAME_MAX]
+    return get_did_suffix(did) if name == did else name[:NAME_MAX]
 
 
 def identity_rename(peer: Peer) -> None:

@@ -14,8 +14,8 @@ from datetime import datetime, timedelta
 
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of, key_of
-from capabilities.key.rules.keys import KeyFault, PublicKey
+from capabilities.key.rules.did import decode_did_key, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, PublicKey
 from node.models import Peer
 from node.peers.rules.host_view import ConnectedPeer, Deed, HostState, MemberRow, ScoreRow
 from node.peers.rules.multiaddr import way_of
@@ -34,16 +34,16 @@ ROW_EVIDENCE = {
 def peer_id_of(did: str) -> str:
     """Return the peer id that follows from a DID; empty where none does."""
     try:
-        return key_of(did).peer_id()
-    except (KeyFault, ValueError):
+        return decode_did_key(did).peer_id()
+    except (InvalidKeyError, ValueError):
         return ""
 
 
 def did_of_peer(peer_id: str) -> str:
     """Return the DID that follows from a peer id; empty where none does."""
     try:
-        return did_of(PublicKey.from_peer_id(peer_id))
-    except (KeyFault, ValueError):
+        return encode_did_key(PublicKey.from_peer_id(peer_id))
+    except (InvalidKeyError, ValueError):
         return ""
 
 

@@ -8,13 +8,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypedDict, cast
 
-from capabilities.anchor.contexts import context_of
+from capabilities.anchor.contexts import find_context_by_did
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import ProblemDocument, Refusal
 from capabilities.rules.times import NS
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from node.actors.actor import local_actor
 from node.actors.rules.envelope import Envelope, EnvelopeFault, Payload
 from node.actors.rules.handle import EMPTY
@@ -78,7 +78,7 @@ def broadcast(behavior: str, topic: str, payload: Payload, *, timeout_s: float) 
 
 def _ended(refusal: Refusal) -> BroadcastReply:
     outcome = "refused" if isinstance(refusal, RefusedThere) else "unreachable"
-    return {"outcome": outcome, "problem": cast("ProblemDocument", refusal.problem())}
+    return {"outcome": outcome, "problem": cast("ProblemDocument", refusal.to_problem())}
 
 
 def _heard(to: Destination, question: Envelope, carried: tuple[bytes, str, float]) -> Any:
@@ -121,7 +121,7 @@ def gathered(question: Envelope) -> list[Envelope]:
     ):
         return []
     try:
-        with WAITING.held((question.sender.did,)):
+        with WAITING.hold_slot((question.sender.did,)):
             listed = json.loads(OUTSIDE.network.gather(question.to_json(), left_s))
     except Unreachable:
         return []
@@ -133,9 +133,12 @@ def _of_here(did: str) -> bool:
 
     The host that a message names as its sender is only a claim.
     """
-    if did in site_context().anchors.roots or Identity.objects.filter(did=did).exclude(user=None).exists():
+    if (
+        did in get_site_context().anchors.roots
+        or Identity.objects.filter(did=did).exclude(user=None).exists()
+    ):
         return True
-    return context_of(did) is not None
+    return find_context_by_did(did) is not None
 
 
 def _answer(document: object, question: Envelope) -> Envelope | None:

@@ -17,16 +17,16 @@ from typing import Any
 from django.core.cache import cache
 from django.utils import timezone
 
-from capabilities.anchor.contexts import anchors_add
+from capabilities.anchor.contexts import add_anchors
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.gojson import JsonFault, stored_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.gojson import InvalidJsonError, read_storable_int
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
-from capabilities.selectors import CONTEXT, site_context
-from capabilities.token.revocations import revocations_accept, revocations_since
+from capabilities.rules.version import get_release_version
+from capabilities.selectors import CONTEXT, get_site_context
+from capabilities.token.revocations import accept_revocations, list_revocations_since
 from capabilities.token.rules.token_format import TokenListDocument
-from capabilities.token.rules.tokens import Token, TokenFault, TokenList, subsumes, verify
+from capabilities.token.rules.tokens import Token, TokenError, TokenList, subsumes, verify_token
 from node.models import Peer, PeerEvent
 from node.peers.rules.addresses import AddressRecord, RecordDocument, clock_offset_ns
 from node.peers.rules.delivery import Unreachable
@@ -42,7 +42,7 @@ TOKENS_MAX = 8
 
 def given(did: str) -> TokenListDocument | None:
     """Return the delegations that another site holds from this one, as a token list; None when it holds none."""
-    context = site_context()
+    context = get_site_context()
     found = [
         token for token in context.anchors.require if (token.issuer, token.subject) == (context.did, did)
     ]
@@ -54,18 +54,18 @@ def renewed(peer: Peer, document: Any) -> int:
 
     Other tokens are ignored, so that no site decides how much is stored here.
     """
-    context = site_context()
+    context = get_site_context()
     held = [token for token in context.anchors.provide if token.issuer == peer.did]
     try:
-        listed = TokenList.of_document(document).tokens[:TOKENS_MAX]
+        listed = TokenList.from_document(document).tokens[:TOKENS_MAX]
         fresh = tuple(token for token in listed if _replaces(token, held))
         for token in fresh:
-            verify(token, now_ns=time.time_ns(), revoked=context.anchors.revoked)
-    except (TokenFault, JsonFault) as fault:
+            verify_token(token, now_ns=time.time_ns(), revoked=context.anchors.revoked)
+    except (TokenError, InvalidJsonError) as fault:
         logger.warning("the renewed tokens of %s are not used: %s", peer, fault.detail)
         return 0
     if fresh:
-        anchors_add(CONTEXT, provide=fresh)
+        add_anchors(CONTEXT, provide=fresh)
     return len(fresh)
 
 
@@ -134,7 +134,7 @@ def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
             ahead_ns = int(fault.members["offset_ms"]) * MS
             continue
         said = answer.payload if isinstance(answer.payload, dict) else {}
-        there_ns = stored_of(said.get("Time"))
+        there_ns = read_storable_int(said.get("Time"))
         clock = ""
         if there_ns is not None:
             offset_ns = clock_offset_ns(sent_ns, there_ns, time.time_ns())
@@ -163,7 +163,7 @@ def _hello(to: Destination, peer: Peer, ahead_ns: int) -> Answer:
     payload = {
         "Time": time.time_ns(),
         "Since": peer.revocations_seen,
-        "Version": version(),
+        "Version": get_release_version(),
         **_told("Record"),
     }
     return ask(to, HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, ahead_ns=ahead_ns)
@@ -196,10 +196,10 @@ def _learn(document: Any, peer: Peer, offset_ns: int) -> None:
 
 def pull(peer: Peer, said: dict[str, object]) -> int:
     """Store the revocations in the answer to a hello; return how many were new."""
-    cursor = stored_of(said.get("Cursor"))
+    cursor = read_storable_int(said.get("Cursor"))
     try:
-        tokens = TokenList.of_document(said.get("Revocations")).tokens
-    except (TokenFault, JsonFault) as fault:
+        tokens = TokenList.from_document(said.get("Revocations")).tokens
+    except (TokenError, InvalidJsonError) as fault:
         logger.warning("the revocations of %s are not used: %s", peer, fault.detail)
         return 0
     added = accept(tokens, peer)
@@ -212,13 +212,13 @@ def pull(peer: Peer, said: dict[str, object]) -> int:
 def accept(tokens: tuple[Token, ...], peer: Peer) -> int:
     """Store the revocations that verify; return how many were new."""
     try:
-        return revocations_accept(tokens, by=peer.did)
-    except TokenFault:
+        return accept_revocations(tokens, by=peer.did)
+    except TokenError:
         added = 0
         for token in tokens:
             try:
-                added += revocations_accept([token], by=peer.did)
-            except TokenFault as fault:
+                added += accept_revocations([token], by=peer.did)
+            except TokenError as fault:
                 logger.warning("a revocation from %s is not used: %s", peer, fault.detail)
         return added
 
@@ -248,10 +248,10 @@ def greeted(invoker: Identity, told_ns: int, record: Any, since: int, runs: str 
             # The site has just come up: greet it now, so that both sides know each other before our next round.
             Peer.objects.filter(pk=peer.pk).update(greeted_at=timezone.now())
             wake(GREET_BACK, peer.pk, queue=NETWORK)
-    tokens, cursor, more = revocations_since(max(0, since))
+    tokens, cursor, more = list_revocations_since(max(0, since))
     return {
         "time": time.time_ns(),
-        "version": version(),
+        "version": get_release_version(),
         **_told("record"),
         "revocations": TokenList(tuple(tokens)).document(),
         "cursor": cursor,

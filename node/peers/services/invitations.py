@@ -19,17 +19,17 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities import services
+from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
-from capabilities.key.rules.did import key_of
+from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor, Identity
 from capabilities.models import Token as TokenRow
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.times import NS, moment_of
-from capabilities.selectors import CONTEXT, rows_of, site_identity
-from capabilities.token.rules.tokens import Token, TokenList, covered, verify
+from capabilities.rules.times import NS, ns_to_datetime
+from capabilities.selectors import CONTEXT, get_site_identity, select_token_by_key
+from capabilities.token.rules.tokens import Token, TokenList, covered, verify_token
 from node.actors.actor import local_actor
 from node.actors.registry import Call
 from node.actors.rules.envelope import compose
@@ -78,7 +78,7 @@ def invite(
     addresses = invited_to()
     secret = PrivateKey.generate()
     expires, until = call.now + lifetime, call.now + member
-    node = site_identity()
+    node = get_site_identity()
     link = Link(
         node.did,
         call.node.name,
@@ -102,11 +102,11 @@ def invite(
             member_until=until,
         )
         # Lists of tokens and the audit log name the link's key by the purpose of the invitation.
-        services.identity_for_peer(
+        services.ensure_peer_identity(
             link.holder, lambda _: f"invitation for {note}" if note else "an invitation"
         )
         # The token outlives the link, so that `accept` can tell a late site that its invitation has expired.
-        services.grant(node, link.holder, [ACCEPT], lifetime + KEPT, action="invoke")
+        services.grant_capabilities(node, link.holder, [ACCEPT], lifetime + KEPT, action="invoke")
         node_event(call.node, "invitation", f"invited {note or 'a site'}", actor=call.invoker.did)
     return row, link
 
@@ -139,7 +139,7 @@ def join(call: Call, text: str) -> Joined:
     """Join the site that made the link. Refusal says why one of the two sites does not agree."""
     link = read(text)
     _may_give(call.invoker, link.asks)
-    gave, fresh = _give(link.did, link.asks, moment_of(link.until_ns))
+    gave, fresh = _give(link.did, link.asks, ns_to_datetime(link.until_ns))
     record = own_record()
     proof = custody.node_key().sign(invitations.proof_bytes(link.holder, record.signature))
     payload = {
@@ -153,7 +153,7 @@ def join(call: Call, text: str) -> Joined:
         if fresh and not (isinstance(refusal, Unreachable) and refusal.step == "answer"):
             _take_back(gave, sent=not (isinstance(refusal, Unreachable) and refusal.again))
         raise
-    own = site_identity().did
+    own = get_site_identity().did
     got = _received(said.get("Token"), issuer=link.did, subject=own, paths=link.offers)
     theirs = AddressRecord.parse(said.get("Record"), now_ns=time.time_ns())
     if theirs.did != link.did:
@@ -176,7 +176,7 @@ def join(call: Call, text: str) -> Joined:
 def read(text: str) -> Link:
     """Return the invitation in `text`; Refusal when it is damaged, expired, or this site's own."""
     link = Link.parse(text)
-    if link.did == site_identity().did:
+    if link.did == get_site_identity().did:
         raise Refusal(
             "own_invitation",
             "this is an invitation of this site itself",
@@ -206,7 +206,7 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
         )
     still_good(row)
     record = AddressRecord.parse(record_document, now_ns=time.time_ns())
-    own = site_identity()
+    own = get_site_identity()
     if record.did == own.did:
         raise Refusal("own_invitation", "a site cannot join itself", status=409)
     if Peer.objects.filter(did=record.did).exclude(blocked_at=None).exists():
@@ -222,7 +222,7 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
             hint=f"ask for a new one: {DMS} invite at that site",
         )
     try:
-        shown = key_of(record.did).verify(
+        shown = decode_did_key(record.did).verify(
             invitations.proof_bytes(row.did, record.signature), bytes.fromhex(proof)
         )
     except ValueError:
@@ -264,7 +264,7 @@ def end(call: Call, peer: Peer) -> int:
         # The link of the site may still be valid, and would let it join again.
         Invitation.objects.filter(used_by=peer.did, ended_at=None).update(ended_at=call.now)
         rows = list(TokenRow.objects.filter(subject=peer.did, context__in=("", CONTEXT), revoked_at=None))
-        services.revoke_all(rows)
+        services.revoke_issued_tokens(rows)
         for anchor in Anchor.objects.filter(
             context=CONTEXT, kind__in=[Anchor.Kind.REQUIRE, Anchor.Kind.PROVIDE], token__isnull=False
         ):
@@ -293,7 +293,7 @@ def still_good(row: Invitation) -> None:
     gives = (
         services.is_root(giver) if row.offers == [invitations.MACHINE] else not _lacking(giver, row.offers)
     )
-    if giver.shut_out or not gives:
+    if giver.is_disabled or not gives:
         text = "the person who made the invitation may no longer grant what it offers"
         raise Refusal(
             "invitation_ended", text, status=410, hint="ask an administrator of that site for another"
@@ -334,7 +334,7 @@ def _ask(link: Link, payload: Mapping[str, object]) -> dict[str, Any]:
 def _give(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]:
     """Return a delegation of `paths` to another site, and whether it is new: an equal one is used again."""
     wanted = tuple(paths)
-    own = site_identity()
+    own = get_site_identity()
     for row in TokenRow.objects.filter(
         issuer=own.did,
         subject=did,
@@ -346,25 +346,25 @@ def _give(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]
         held = Token.parse(row.document)
         if held.chain is None and (held.capabilities, held.topics) == (wanted, TOPICS):
             return held, False
-    return services.grant(own, did, wanted, until - timezone.now(), topics=TOPICS, depth=1), True
+    return services.grant_capabilities(own, did, wanted, until - timezone.now(), topics=TOPICS, depth=1), True
 
 
 def _take_back(token: Token, *, sent: bool) -> None:
-    rows = rows_of(token.key)
+    rows = select_token_by_key(token.key)
     if sent:
         for row in rows:
-            services.revoke(row)
+            services.revoke_issued_token(row)
     else:
         rows.delete()
 
 
 def _received(document: Any, *, issuer: str, subject: str, paths: Iterable[str]) -> Token:
     """Return the other site's token, if it gives what was agreed; Refusal names what is missing."""
-    listed = TokenList.of_document(document).tokens
+    listed = TokenList.from_document(document).tokens
     if len(listed) != 1:
         raise Refusal("bad_token", f"expected one token, got {len(listed)}")
     token = listed[0]
-    verify(token, now_ns=time.time_ns())
+    verify_token(token, now_ns=time.time_ns())
     if (
         (token.action, token.issuer, token.subject) != ("delegate", issuer, subject)
         or token.chain
@@ -391,5 +391,5 @@ def _anchor(kind: str, token: Token) -> None:
         context=CONTEXT,
         kind=kind,
         key=token.key,
-        defaults={"token": token.document(), "expires_at": moment_of(token.expires_ns)},
+        defaults={"token": token.document(), "expires_at": ns_to_datetime(token.expires_ns)},
     )

@@ -7,10 +7,10 @@ import time
 
 from django.db.models import F
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PublicKey
-from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.version import version
+from capabilities.rules.version import get_release_version
 from node.actors.actor import local_actor
 from node.actors.rules.handle import EMPTY
 from node.models import Peer
@@ -38,7 +38,7 @@ def peers_to_connect() -> list[tuple[str, tuple[str, ...]]]:
 
 def greet(peer_id: str) -> bool:
     """Say hello to a site that has just connected, known or unknown; return whether it has answered."""
-    did = did_of(PublicKey.from_peer_id(peer_id))
+    did = encode_did_key(PublicKey.from_peer_id(peer_id))
     peer = Peer.objects.filter(did=did).first()
     if peer is None:
         # Anybody may connect and answer: a site becomes known here only when its own hello is allowed.
@@ -63,6 +63,6 @@ def announce() -> None:
     record = own_record()
     if OUTSIDE.network is None or not record.addresses:
         return
-    payload = {"Time": time.time_ns(), "Record": record.document(), "Version": version()}
+    payload = {"Time": time.time_ns(), "Record": record.document(), "Version": get_release_version()}
     told = local_actor().compose(EMPTY, ANNOUNCE, payload, topic=HELLO)
     OUTSIDE.network.publish(HELLO, told.to_json(), NUMBERS.peer_hello_timeout_s)

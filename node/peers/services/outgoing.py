@@ -11,9 +11,9 @@ from django.db import transaction
 from django.db.models import F
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.times import moment_of
+from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.models import Outgoing, Peer
@@ -40,7 +40,7 @@ def revocation_out(tokens: Sequence[Token]) -> None:
                 key=token.key,
                 behavior=REVOKE,
                 payload=token.document(),
-                expires_at=min(moment_of(token.expires_ns), latest),
+                expires_at=min(ns_to_datetime(token.expires_ns), latest),
             )
             for token in tokens
             for pk, did in peers
@@ -117,7 +117,7 @@ def resend(row: Outgoing) -> Outgoing:
     """Send a waiting or undelivered message again now; Refusal when the token that it revokes has expired."""
     ends_at = timezone.now() + timedelta(seconds=NUMBERS.outgoing_kept_s)
     if row.behavior == REVOKE:
-        ends_at = min(ends_at, moment_of(Token.parse(row.payload).expires_ns))
+        ends_at = min(ends_at, ns_to_datetime(Token.parse(row.payload).expires_ns))
     if ends_at <= timezone.now():
         raise Refusal(
             "expired",

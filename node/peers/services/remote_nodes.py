@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
-from capabilities.key.rules.did import DidFault, key_of
+from capabilities.key.rules.did import InvalidDidError, decode_did_key
 from capabilities.key.rules.keys import PublicKey
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from node.actors.rules.handle import Handle
 from node.models import Node, Peer
 from node.selectors import find_node, node_named
@@ -20,8 +20,8 @@ from node.selectors import find_node, node_named
 def peer_keys(peer: Peer) -> dict[str, PublicKey]:
     """Return the peer ids of a site's nodes, each with the key that signs for it: the host key of the site."""
     try:
-        key = key_of(peer.did)
-    except DidFault:
+        key = decode_did_key(peer.did)
+    except InvalidDidError:
         return {}
     listed = (peer.record or {}).get("peers") or {}
     return {key.peer_id(): key, **dict.fromkeys(map(str, listed), key)}
@@ -64,7 +64,7 @@ def machine_named(text: str) -> Node:
             refusal.hint += f", and {DMS} peers list the other sites"
             raise
     peer, peer_id, did = found[0]
-    if (key := key_of(did)).peer_id() != peer_id:
+    if (key := decode_did_key(did)).peer_id() != peer_id:
         raise Refusal("bad_record", f"{peer} lists the node {peer_id} with the key of another", status=409)
     known = Node.known.filter(peer_id=peer_id).first()
     return node_learn(peer, peer_id, Handle(key, did), known.location if known else {})
@@ -83,7 +83,7 @@ def _made(peer: Peer, peer_id: str, handle: Handle) -> Node:
     key = handle.public_key
     if key is None:
         raise Refusal("bad_bid", f"the handle of peer {peer_id} carries no key", status=400)
-    identity = identity_for_peer(handle.did)
+    identity = ensure_peer_identity(handle.did)
     name = node_name(peer, peer_id)
     try:
         with transaction.atomic():

@@ -16,8 +16,8 @@ from django.core.cache import cache
 from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor, Context
-from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import CONTEXT
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.actor import local_actor
@@ -46,7 +46,7 @@ def heard(envelope: Envelope) -> None:
     if envelope.topic != REVOCATION:
         return
     said = envelope.payload()
-    tokens = TokenList.of_document(said.get("Token") if isinstance(said, dict) else None).tokens
+    tokens = TokenList.from_document(said.get("Token") if isinstance(said, dict) else None).tokens
     _note(_rows([token.key for token in tokens]).values_list("key", flat=True))
 
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from capabilities.key.rules.did import DidFault
-from capabilities.key.rules.keys import KeyFault
-from capabilities.rules.gojson import stored_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import InvalidDidError
+from capabilities.key.rules.keys import InvalidKeyError
+from capabilities.rules.gojson import read_storable_int
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.actor import local_actor
@@ -98,7 +98,7 @@ def destination(text: str) -> Destination:
             handle = Handle.of_did(text)
         else:
             handle = _resolve_id_or_name(text)
-    except (DidFault, KeyFault, HandleFault, ValueError) as fault:
+    except (InvalidDidError, InvalidKeyError, HandleFault, ValueError) as fault:
         raise Refusal(
             "bad_destination",
             f"{text[:200]!r} is neither a known site nor a DID nor an address: {fault}",
@@ -366,7 +366,7 @@ def _together(failures: dict[str, Unreachable], to: Destination) -> Unreachable:
 
 def _clock(refused: RefusedThere, to: Destination) -> None:
     """Raise Unreachable with the step `clock` if the other site refused because the clocks differ."""
-    there_ns = stored_of(refused.members.get("now_ns"))
+    there_ns = read_storable_int(refused.members.get("now_ns"))
     if refused.code not in EXPIRED or there_ns is None:
         return
     offset_ms = (there_ns - time.time_ns()) // MS

@@ -17,7 +17,7 @@ import pytest
 from docker import APIClient
 from docker.models.containers import Container
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.outside import Command
 from deployments.rules.browsing import PAUSE
 from tests.integration.docker_rig import Rig

@@ -10,7 +10,7 @@ from dataclasses import replace
 import psutil
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import Location
 from node.backup.rules.tags import Tags

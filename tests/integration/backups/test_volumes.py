@@ -16,7 +16,7 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
 from deployments.placement.quota.services import quota_set
@@ -270,7 +270,7 @@ def test_a_deleted_volume_does_not_come_back_unasked_beside_its_copy(site: Place
 
 
 def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(site: Place) -> None:
-    number, root = noted(site, "data"), identity_for_user(user_create("root", admin=True))
+    number, root = noted(site, "data"), ensure_user_identity(user_create("root", admin=True))
 
     def listed(name: str) -> list[int]:
         return [one["ID"] for one in site.ask("list/backups", root, Name=name)["Backups"]]
@@ -281,7 +281,7 @@ def test_a_name_means_the_own_volume_also_if_only_that_of_another_has_backups(si
 
 
 def test_an_operator_neither_sees_nor_restores_the_backups_of_others(site: Place) -> None:
-    number, operator = noted(site, "data"), identity_for_user(user_create("opa", role="operator"))
+    number, operator = noted(site, "data"), ensure_user_identity(user_create("opa", role="operator"))
     assert site.ask("list/backups", operator)["Backups"] == []
     refused("not_found", site, "restore", operator, Backup=number, Replace=True)
     refused("not_found", site, "restore/files", operator, Backup=number)
@@ -307,7 +307,7 @@ def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> 
 
 def test_another_repository_says_which_backups_stay_behind(site: Place, tmp_path: Path) -> None:
     noted(site, "data")
-    root = identity_for_user(user_create("root", admin=True))
+    root = ensure_user_identity(user_create("root", admin=True))
     assert site.ask("/dms/backup/set", root, KeepDaily=3)["LeftBehind"] == ""
     said = site.ask("/dms/backup/set", root, Address=str(tmp_path / "other"))["LeftBehind"]
     assert f"1 backup of 1 volume, which stay in {tmp_path / 'repository'}" in said
@@ -320,7 +320,7 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
     with ExitStack() as stack:
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", disk], check=True)
         stack.callback(subprocess.run, ["umount", disk], check=True)
-        root = identity_for_user(user_create("root", admin=True))
+        root = ensure_user_identity(user_create("root", admin=True))
         site.ask(
             "/dms/backup/set",
             root,

@@ -53,7 +53,7 @@ def main(
     try:
         modules = select_modules(names, soak=soak)
     except Refusal as refusal:
-        raise click.UsageError(refusal.told) from None
+        raise click.UsageError(refusal.detail_with_hint) from None
     effort = "soak" if soak else "release"
     # A module that has passed with another seed says nothing about the one that was asked for.
     folder /= effort if seed is None else f"{effort}-{seed}"

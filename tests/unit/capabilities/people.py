@@ -13,17 +13,17 @@ from cryptography.hazmat.primitives.asymmetric.utils import (
     encode_dss_signature,
 )
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey
-from capabilities.key.rules.wallet_signatures import ORDER, compressed, keccak256
-from capabilities.token.rules.tokens import Token, issue
+from capabilities.key.rules.wallet_signatures import ORDER, compress_point, keccak256
+from capabilities.token.rules.tokens import Token, issue_token
 
 NOW = 1_700_000_000_000_000_000
 SECOND = 1_000_000_000
 LATER = NOW + 3600 * SECOND
 
 KEYS = {name: PrivateKey.generate() for name in ("org", "unit", "bob", "actor", "node", "nodeid", "eve")}
-DIDS = {name: did_of(key.public) for name, key in KEYS.items()}
+DIDS = {name: encode_did_key(key.public) for name, key in KEYS.items()}
 
 
 def token(issuer: str, subject: str, *paths: str, **more: Any) -> Token:
@@ -31,7 +31,7 @@ def token(issuer: str, subject: str, *paths: str, **more: Any) -> Token:
     values: dict[str, Any] = {"action": "delegate", "expires_ns": LATER} | more
     if "audience" in values:
         values["audience"] = DIDS.get(values["audience"], values["audience"])
-    return issue(KEYS[issuer], subject=DIDS[subject], capabilities=paths, **values)
+    return issue_token(KEYS[issuer], subject=DIDS[subject], capabilities=paths, **values)
 
 
 def chain(*paths: str, **last: Any) -> Token:
@@ -57,7 +57,7 @@ class Wallet:
 
     def __init__(self) -> None:
         self.key = ec.generate_private_key(ec.SECP256K1())
-        self.public = PublicKey(KeyType.Eth, compressed(self.key.public_key()))
+        self.public = PublicKey(KeyType.Eth, compress_point(self.key.public_key()))
         scalar = self.key.private_numbers().private_value.to_bytes(32, "big")
         self.plain = PrivateKey(KeyType.Secp256k1, scalar)
 

@@ -9,23 +9,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.key.rules.did import did_of
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.token.rules.tokens import (
     ChainCache,
     Token,
-    TokenFault,
-    allow_action,
-    allow_broadcast,
-    allow_delegation,
-    allow_invocation,
-    anchored,
+    TokenError,
+    allows_broadcast,
+    allows_delegation,
+    allows_invocation,
+    anchor_accepts_token,
+    has_issuer_in_chain,
     implies,
-    issue,
-    revoke,
-    self_signed,
+    is_root_issuer,
+    issue_revocation,
+    issue_token,
     subsumes,
-    verify,
+    verify_token,
 )
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, Wallet, chain, signed_by, token
 
@@ -33,9 +33,9 @@ SEGMENTS = st.lists(st.sampled_from(["dms", "node", "peers", "x"]), min_size=1, 
 PATHS = SEGMENTS.map(lambda parts: "/" + "/".join(parts)) | st.just("/")
 
 
-def fault_of(leaf: Token, *, now_ns: int = NOW, revoked: frozenset[str] = frozenset()) -> TokenFault:
-    with pytest.raises(TokenFault) as caught:
-        verify(leaf, now_ns=now_ns, revoked=revoked)
+def fault_of(leaf: Token, *, now_ns: int = NOW, revoked: frozenset[str] = frozenset()) -> TokenError:
+    with pytest.raises(TokenError) as caught:
+        verify_token(leaf, now_ns=now_ns, revoked=revoked)
     return caught.value
 
 
@@ -70,7 +70,7 @@ def test_a_link_only_ever_narrows(held: list[str], wanted: list[str], later: int
     child = token("unit", "bob", *wanted, topics=wanted, chain=parent, expires_ns=LATER + later)
     narrower = all(any(implies(have, want) for have in held) for want in wanted)
     if narrower and later <= 0:
-        verify(child, now_ns=NOW)
+        verify_token(child, now_ns=NOW)
     else:
         assert fault_of(child).check in ("chain_expiry", "chain_topic", "chain_capability")
 
@@ -83,12 +83,12 @@ def test_depth_counts_links_to_the_root(depth: int, links: int) -> None:
     if depth and links > depth:
         assert "max token depth exceeded" in fault_of(leaf).detail
     else:
-        verify(leaf, now_ns=NOW)
+        verify_token(leaf, now_ns=NOW)
 
 
 def test_the_very_nanosecond() -> None:
     leaf = chain()
-    verify(leaf, now_ns=LATER)
+    verify_token(leaf, now_ns=LATER)
     fault = fault_of(leaf, now_ns=LATER + 1)
     assert (fault.code, fault.status) == ("capability_expired", 403)
     assert str(LATER) in fault.detail and str(LATER + 1) in fault.detail
@@ -127,15 +127,15 @@ CHANGES = [
 @pytest.mark.parametrize(("what", "position"), CHANGES)
 def test_no_link_can_be_altered(what: str, position: int) -> None:
     leaf = chain()
-    links = list(leaf.links())
+    links = list(leaf.iter_chain())
     altered = TAMPERS[what](links[position])
     for child in reversed(links[:position]):
         altered = replace(child, chain=altered)
     cache = ChainCache()
-    verify(leaf, now_ns=NOW, cache=cache)
+    verify_token(leaf, now_ns=NOW, cache=cache)
     for known in (None, cache):
-        with pytest.raises(TokenFault) as caught:
-            verify(altered, now_ns=NOW, cache=known)
+        with pytest.raises(TokenError) as caught:
+            verify_token(altered, now_ns=NOW, cache=known)
         assert caught.value.code == "not_authorized"
 
 
@@ -180,25 +180,25 @@ def test_an_issuer_without_a_key() -> None:
 @pytest.mark.parametrize("position", [0, 1, 2])
 def test_a_revocation_counts_at_once_also_for_known_chains(position: int) -> None:
     leaf, cache = chain(), ChainCache()
-    verify(leaf, now_ns=NOW, cache=cache)
-    revoked = {list(leaf.links())[position].key}
-    with pytest.raises(TokenFault) as caught:
-        verify(leaf, now_ns=NOW, revoked=revoked, cache=cache)
+    verify_token(leaf, now_ns=NOW, cache=cache)
+    revoked = {list(leaf.iter_chain())[position].key}
+    with pytest.raises(TokenError) as caught:
+        verify_token(leaf, now_ns=NOW, revoked=revoked, cache=cache)
     assert caught.value.check == "revoked"
-    verify(leaf, now_ns=NOW, revoked={"other"}, cache=cache)
+    verify_token(leaf, now_ns=NOW, revoked={"other"}, cache=cache)
 
 
 def test_expiry_counts_also_for_known_chains() -> None:
     leaf, cache = chain(), ChainCache()
-    verify(leaf, now_ns=NOW, cache=cache)
-    with pytest.raises(TokenFault):
-        verify(leaf, now_ns=LATER + 1, cache=cache)
+    verify_token(leaf, now_ns=NOW, cache=cache)
+    with pytest.raises(TokenError):
+        verify_token(leaf, now_ns=LATER + 1, cache=cache)
 
 
 def test_a_revocation_needs_only_its_signature() -> None:
     parent = token("org", "unit", "/dms")
-    revocation = revoke(KEYS["org"], parent)
-    verify(revocation, now_ns=NOW, revoked={revocation.key})
+    revocation = issue_revocation(KEYS["org"], parent)
+    verify_token(revocation, now_ns=NOW, revoked={revocation.key})
     assert fault_of(signed_by("eve", revocation)).check == "signature"
     assert fault_of(revocation, now_ns=LATER + 1).code == "capability_expired"
 
@@ -206,34 +206,34 @@ def test_a_revocation_needs_only_its_signature() -> None:
 def test_the_cache_is_bounded_and_keeps_no_bad_token() -> None:
     cache = ChainCache(size=4)
     for _ in range(10):
-        verify(chain(), now_ns=NOW, cache=cache)
+        verify_token(chain(), now_ns=NOW, cache=cache)
     assert len(cache) == 4
     cache.clear()
     bad = signed_by("eve", token("org", "unit", "/dms"))
-    with pytest.raises(TokenFault):
-        verify(bad, now_ns=NOW, cache=cache)
+    with pytest.raises(TokenError):
+        verify_token(bad, now_ns=NOW, cache=cache)
     assert len(cache) == 0
 
 
 def test_allow_invocation() -> None:
     leaf = chain("/dms/node/peers")
-    assert allow_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node/peers/ping")
-    assert not allow_invocation(leaf, DIDS["eve"], DIDS["nodeid"], "/dms/node/peers")
-    assert not allow_invocation(leaf, DIDS["actor"], DIDS["eve"], "/dms/node/peers")
-    assert not allow_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node")
-    assert not allow_invocation(
+    assert allows_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node/peers/ping")
+    assert not allows_invocation(leaf, DIDS["eve"], DIDS["nodeid"], "/dms/node/peers")
+    assert not allows_invocation(leaf, DIDS["actor"], DIDS["eve"], "/dms/node/peers")
+    assert not allows_invocation(leaf, DIDS["actor"], DIDS["nodeid"], "/dms/node")
+    assert not allows_invocation(
         replace(leaf, action="delegate"), DIDS["actor"], DIDS["nodeid"], "/dms/node/peers"
     )
-    assert allow_invocation(replace(leaf, audience=""), DIDS["actor"], DIDS["eve"], "/dms/node/peers")
+    assert allows_invocation(replace(leaf, audience=""), DIDS["actor"], DIDS["eve"], "/dms/node/peers")
 
 
 def test_allow_broadcast() -> None:
     leaf = token("bob", "actor", "/broadcast", action="broadcast", topics=["/nunet"])
-    assert allow_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/broadcast/hello")
-    assert not allow_broadcast(leaf, DIDS["actor"], "/other", "/broadcast/hello")
-    assert not allow_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/dms")
-    assert not allow_broadcast(leaf, DIDS["eve"], "/nunet/hello", "/broadcast/hello")
-    assert not allow_broadcast(replace(leaf, audience=DIDS["node"]), DIDS["actor"], "/nunet", "/broadcast")
+    assert allows_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/broadcast/hello")
+    assert not allows_broadcast(leaf, DIDS["actor"], "/other", "/broadcast/hello")
+    assert not allows_broadcast(leaf, DIDS["actor"], "/nunet/hello", "/dms")
+    assert not allows_broadcast(leaf, DIDS["eve"], "/nunet/hello", "/broadcast/hello")
+    assert not allows_broadcast(replace(leaf, audience=DIDS["node"]), DIDS["actor"], "/nunet", "/broadcast")
 
 
 @pytest.mark.parametrize(
@@ -255,33 +255,33 @@ def test_allow_delegation_leaves_room(depth: int, action: str, answer: bool) -> 
         "capabilities": ("/dms/x",),
         "action": action,
     }
-    assert allow_delegation(parent, issuer=DIDS["unit"], **wanted) is answer  # type: ignore[arg-type]
-    assert not allow_delegation(parent, issuer=DIDS["eve"], **wanted)  # type: ignore[arg-type]
-    assert not allow_delegation(parent, issuer=DIDS["unit"], **(wanted | {"expires_ns": LATER + 1}))  # type: ignore[arg-type]
-    assert not allow_delegation(parent, issuer=DIDS["unit"], **(wanted | {"topics": ("/t",)}))  # type: ignore[arg-type]
+    assert allows_delegation(parent, issuer=DIDS["unit"], **wanted) is answer  # type: ignore[arg-type]
+    assert not allows_delegation(parent, issuer=DIDS["eve"], **wanted)  # type: ignore[arg-type]
+    assert not allows_delegation(parent, issuer=DIDS["unit"], **(wanted | {"expires_ns": LATER + 1}))  # type: ignore[arg-type]
+    assert not allows_delegation(parent, issuer=DIDS["unit"], **(wanted | {"topics": ("/t",)}))  # type: ignore[arg-type]
 
 
 def test_allow_action() -> None:
     leaf = chain("/dms/node/peers")
     require = token("node", "org", "/dms", expires_ns=LATER)
-    assert allow_action(require, leaf)
-    assert not allow_action(token("node", "eve", "/dms"), leaf)
-    assert not allow_action(token("node", "org", "/public"), leaf)
-    assert not allow_action(token("node", "org", "/dms", expires_ns=LATER - 1), leaf)
-    assert not allow_action(token("node", "org", "/dms", audience="eve"), leaf)
-    assert allow_action(token("node", "org", "/dms", audience="nodeid"), leaf)
-    assert allow_action(token("node", "org", "/dms", depth=2), leaf)
-    assert not allow_action(token("node", "org", "/dms", depth=1), leaf)
-    assert not allow_action(token("node", "org", "/dms", action="invoke"), leaf)
-    assert not allow_action(require, token("org", "actor", "/dms", topics=["/t"], action="invoke"))
+    assert anchor_accepts_token(require, leaf)
+    assert not anchor_accepts_token(token("node", "eve", "/dms"), leaf)
+    assert not anchor_accepts_token(token("node", "org", "/public"), leaf)
+    assert not anchor_accepts_token(token("node", "org", "/dms", expires_ns=LATER - 1), leaf)
+    assert not anchor_accepts_token(token("node", "org", "/dms", audience="eve"), leaf)
+    assert anchor_accepts_token(token("node", "org", "/dms", audience="nodeid"), leaf)
+    assert anchor_accepts_token(token("node", "org", "/dms", depth=2), leaf)
+    assert not anchor_accepts_token(token("node", "org", "/dms", depth=1), leaf)
+    assert not anchor_accepts_token(token("node", "org", "/dms", action="invoke"), leaf)
+    assert not anchor_accepts_token(require, token("org", "actor", "/dms", topics=["/t"], action="invoke"))
 
 
 def test_anchors_of_a_chain() -> None:
     leaf = chain()
-    assert all(anchored(leaf, DIDS[name]) for name in ("org", "unit", "bob"))
-    assert not anchored(leaf, DIDS["actor"])
-    assert self_signed(leaf, DIDS["org"])
-    assert not self_signed(leaf, DIDS["bob"])
+    assert all(has_issuer_in_chain(leaf, DIDS[name]) for name in ("org", "unit", "bob"))
+    assert not has_issuer_in_chain(leaf, DIDS["actor"])
+    assert is_root_issuer(leaf, DIDS["org"])
+    assert not is_root_issuer(leaf, DIDS["bob"])
 
 
 def test_subsumption_looks_at_topics_too() -> None:
@@ -297,10 +297,10 @@ def test_subsumption_looks_at_topics_too() -> None:
 def test_ethereum_keys_sign_a_bounded_part_of_a_chain() -> None:
     """Their hash takes long, and a stranger says over how much it goes."""
     wallet = Wallet()
-    did = did_of(wallet.public)
+    did = encode_did_key(wallet.public)
 
     def link(parent: Token | None, paths: int) -> Token:
-        return issue(
+        return issue_token(
             wallet,
             action="delegate",
             subject=did,
@@ -310,15 +310,15 @@ def test_ethereum_keys_sign_a_bounded_part_of_a_chain() -> None:
         )
 
     leaf = link(link(None, 20), 20)
-    sizes = [len(one.signed_bytes()) for one in leaf.links()]
+    sizes = [len(one.signed_bytes()) for one in leaf.iter_chain()]
     assert sum(sizes) < NUMBERS.token_wallet_max_bytes
-    verify(leaf, now_ns=NOW)
+    verify_token(leaf, now_ns=NOW)
     longer = link(leaf, 20)
     assert len(longer.signed_bytes()) < NUMBERS.token_wallet_max_bytes
     assert fault_of(longer).check == "size"
     # What has been seen before makes no difference.
     cache = ChainCache()
-    verify(leaf, now_ns=NOW, cache=cache)
-    with pytest.raises(TokenFault, match="are allowed"):
-        verify(longer, now_ns=NOW, cache=cache)
+    verify_token(leaf, now_ns=NOW, cache=cache)
+    with pytest.raises(TokenError, match="are allowed"):
+        verify_token(longer, now_ns=NOW, cache=cache)
     assert fault_of(link(None, 90)).check == "size"

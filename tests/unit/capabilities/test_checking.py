@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from capabilities.anchor.rules.context import CapabilityContext, permits
+from capabilities.anchor.rules.context import CapabilityContext, decide_access
 from capabilities.token.rules import access_check
 from capabilities.token.rules.tokens import Token, TokenList
 from tests.support.examples import examples
@@ -21,16 +21,16 @@ def context(**more: object) -> CapabilityContext:
 
 def test_a_grant_of_the_node_is_the_chain() -> None:
     held = token("node", "bob", "/dms/node")
-    answer = access_check.on_this_node(context(), DIDS["bob"], "/dms/node/peers", [held], NOW)
+    answer = access_check.check_local_access(context(), DIDS["bob"], "/dms/node/peers", [held], NOW)
     assert answer.allowed
     assert answer.chain == (held,)
-    assert access_check.on_this_node(context(), DIDS["node"], "/dms", [], NOW).allowed
-    assert access_check.on_this_node(context(roots=[DIDS["org"]]), DIDS["org"], "/dms", [], NOW).allowed
+    assert access_check.check_local_access(context(), DIDS["node"], "/dms", [], NOW).allowed
+    assert access_check.check_local_access(context(roots=[DIDS["org"]]), DIDS["org"], "/dms", [], NOW).allowed
 
 
 def test_no_says_what_is_missing_and_which_command_adds_it() -> None:
     state = context(require=[token("node", "org", "/dms")])
-    answer = access_check.on_this_node(
+    answer = access_check.check_local_access(
         state, DIDS["bob"], "/dms/node", [token("node", "bob", "/public")], NOW
     )
     assert not answer.allowed
@@ -41,45 +41,47 @@ def test_no_says_what_is_missing_and_which_command_adds_it() -> None:
         f"at the site of {DIDS['org']}: ./dms cap grant {DIDS['bob']} /dms/node",
     )
     # A person whom a require anchor names needs only their own signature.
-    assert access_check.on_this_node(state, DIDS["org"], "/dms/node", [], NOW).allowed
-    assert not access_check.on_this_node(state, DIDS["org"], "/public", [], NOW).allowed
+    assert access_check.check_local_access(state, DIDS["org"], "/dms/node", [], NOW).allowed
+    assert not access_check.check_local_access(state, DIDS["org"], "/public", [], NOW).allowed
 
 
 def test_a_require_anchor_counts_as_at_the_door() -> None:
     elsewhere = context(require=[token("node", "org", "/dms", audience="eve")])
-    assert not access_check.on_this_node(elsewhere, DIDS["org"], "/dms/node", [], NOW).allowed
+    assert not access_check.check_local_access(elsewhere, DIDS["org"], "/dms/node", [], NOW).allowed
 
 
 def test_another_node_is_sure_to_accept_only_what_it_has_issued_itself() -> None:
     state = CapabilityContext(DIDS["bob"])
     given_to_bob = token("org", "bob", "/dms", audience="node")
     own = token("unit", "bob", "/dms", chain=token("node", "unit", "/dms"))
-    answer = access_check.on_other_node(
+    answer = access_check.check_remote_access(
         state, DIDS["bob"], "/dms/node", DIDS["node"], [given_to_bob, own], NOW
     )
     assert (answer.allowed, answer.known) == (True, True)
-    assert answer.chain == tuple(own.links())
-    third = access_check.on_other_node(state, DIDS["bob"], "/dms/node", DIDS["node"], [given_to_bob], NOW)
+    assert answer.chain == tuple(own.iter_chain())
+    third = access_check.check_remote_access(
+        state, DIDS["bob"], "/dms/node", DIDS["node"], [given_to_bob], NOW
+    )
     assert (third.allowed, third.known) == (False, False)
     assert third.chain == (given_to_bob,)
     assert f"only {DIDS['node']} knows" in third.why
     for can, on in (("/public", "node"), ("/dms", "org")):
-        refused = access_check.on_other_node(state, DIDS["bob"], can, DIDS[on], [given_to_bob], NOW)
+        refused = access_check.check_remote_access(state, DIDS["bob"], can, DIDS[on], [given_to_bob], NOW)
         assert (refused.allowed, refused.known, refused.chain) == (False, False, ())
         assert DIDS[on] in refused.commands[0]
         assert can in refused.commands[0]
-    late = access_check.on_other_node(state, DIDS["bob"], "/dms", DIDS["node"], [own], LATER + SECOND)
+    late = access_check.check_remote_access(state, DIDS["bob"], "/dms", DIDS["node"], [own], LATER + SECOND)
     assert not late.allowed
     assert "expired" in late.why
     revoking = CapabilityContext(DIDS["bob"], revoked=[own.key])
-    ended = access_check.on_other_node(revoking, DIDS["bob"], "/dms", DIDS["node"], [own], NOW)
+    ended = access_check.check_remote_access(revoking, DIDS["bob"], "/dms", DIDS["node"], [own], NOW)
     assert not ended.allowed
     assert "revoked" in ended.why
-    assert access_check.on_other_node(state, DIDS["node"], "/dms", DIDS["node"], [], NOW).allowed
+    assert access_check.check_remote_access(state, DIDS["node"], "/dms", DIDS["node"], [], NOW).allowed
     # An invitation would give it to the site, and not to somebody else.
     assert (
         "./dms cap grant"
-        in access_check.on_other_node(state, DIDS["eve"], "/dms", DIDS["node"], [], NOW).commands[0]
+        in access_check.check_remote_access(state, DIDS["eve"], "/dms", DIDS["node"], [], NOW).commands[0]
     )
 
 
@@ -103,8 +105,8 @@ def test_it_agrees_with_the_door(
     held: list[Token], require: list[Token], roots: set[str], who: str, can: str
 ) -> None:
     state = context(require=require, roots=[DIDS[name] for name in roots])
-    answer = access_check.on_this_node(state, DIDS[who], can, held, NOW)
-    inside = permits(state, DIDS[who], can, held, NOW).allowed
+    answer = access_check.check_local_access(state, DIDS[who], can, held, NOW)
+    inside = decide_access(state, DIDS[who], can, held, NOW).allowed
     # A caller from outside brings a token that they signed themselves.
     own = TokenList((token(who, "actor", can, action="invoke"),)).encode()
     outside = state.admit(DIDS[who], DIDS["actor"], DIDS["nodeid"], (can,), own, NOW).allowed
@@ -114,4 +116,4 @@ def test_it_agrees_with_the_door(
         assert answer.missing
         # The first command is a grant by the node, and that is enough.
         granted = token("node", who, can)
-        assert access_check.on_this_node(state, DIDS[who], can, [*held, granted], NOW).allowed
+        assert access_check.check_local_access(state, DIDS[who], can, [*held, granted], NOW).allowed

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from capabilities.anchor.rules.anchors import parse_context
-from capabilities.anchor.rules.context import CapabilityContext, Decision, permits
-from capabilities.token.rules.tokens import Token, TokenFault, TokenList, revoke
+from capabilities.anchor.rules.context import AccessDecision, CapabilityContext, decide_access
+from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, chain, signed_by, token
 
 ASKED = "/dms/node/peers"
@@ -39,22 +39,22 @@ def test_strangers_interoperate_through_an_organisation() -> None:
     state, leaf = requiring(), chain()
     assert state.consume(DIDS["bob"], blob(leaf), NOW) == (leaf,)
     keys = state.require(DIDS["actor"], DIDS["nodeid"], ["/other", ASKED], NOW)
-    assert keys == tuple(link.key for link in leaf.links())
+    assert keys == tuple(link.key for link in leaf.iter_chain())
     for subject, audience, asked in (
         ("eve", "nodeid", ASKED),
         ("actor", "eve", ASKED),
         ("actor", "nodeid", "/dms/node"),
     ):
-        with pytest.raises(TokenFault) as caught:
+        with pytest.raises(TokenError) as caught:
             state.require(DIDS[subject], DIDS[audience], [asked], NOW)
         assert caught.value.code == "not_authorized"
         assert caught.value.hint
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         state.require(DIDS["actor"], DIDS["nodeid"], [], NOW)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         state.require(DIDS["actor"], DIDS["nodeid"], [ASKED], LATER + 1)
     state.discard(blob(leaf))
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         state.require(DIDS["actor"], DIDS["nodeid"], [ASKED], NOW)
 
 
@@ -74,7 +74,7 @@ def test_anchored_at_the_sender_is_kept_but_authorises_nothing() -> None:
     state = context()
     own = token("bob", "actor", "/dms", action="invoke")
     assert state.consume(DIDS["bob"], blob(own), NOW) == (own,)
-    with pytest.raises(TokenFault, match="trusts no issuer"):
+    with pytest.raises(TokenError, match="trusts no issuer"):
         state.require(DIDS["actor"], DIDS["nodeid"], [ASKED], NOW)
     assert not admitted(state, own)
     assert state.consume(DIDS["eve"], blob(own), NOW) == ()
@@ -103,7 +103,7 @@ def test_hostile_tokens_are_skipped_and_the_good_one_counts() -> None:
 def test_blobs_that_are_no_lists() -> None:
     state = requiring()
     for data, code in ((b"x", "bad_token"), (b" " * 16_385, "blob_too_big"), (b"[" * 16_000, "bad_token")):
-        with pytest.raises(TokenFault) as caught:
+        with pytest.raises(TokenError) as caught:
             state.consume(DIDS["bob"], data, NOW)
         assert caught.value.code == code
         assert not state.admit(DIDS["bob"], DIDS["actor"], DIDS["nodeid"], (ASKED,), data, NOW).allowed
@@ -126,9 +126,9 @@ def test_a_revocation_takes_effect_at_once() -> None:
     state.consume(DIDS["bob"], blob(leaf), NOW)
     parent = leaf.chain
     assert parent is not None
-    state.add_roots(revoke=[revoke(KEYS["unit"], parent)], now_ns=NOW)
+    state.add_roots(revoke=[issue_revocation(KEYS["unit"], parent)], now_ns=NOW)
     assert not admitted(state, leaf)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         state.require(DIDS["actor"], DIDS["nodeid"], [ASKED], NOW)
     assert state.sweep(NOW) == 1
     state.remove_roots(revoke=[parent.key])
@@ -139,7 +139,7 @@ def test_a_revoked_anchor_is_dropped() -> None:
     anchor = token("node", "org", "/dms")
     state = context(require=[anchor])
     assert admitted(state, chain())
-    state.add_roots(revoke=[revoke(KEYS["node"], anchor)], now_ns=NOW)
+    state.add_roots(revoke=[issue_revocation(KEYS["node"], anchor)], now_ns=NOW)
     assert state.list_roots(NOW).require == ()
     assert not admitted(state, chain())
 
@@ -152,12 +152,12 @@ def test_anchors_come_all_or_none() -> None:
         "revoke": [good],
     }
     for kind, tokens in bad.items():
-        with pytest.raises(TokenFault, match="verify token"):
+        with pytest.raises(TokenError, match="verify token"):
             state.add_roots(roots=[DIDS["org"]], **{kind: tokens}, now_ns=NOW)
-    forged = signed_by("eve", revoke(KEYS["node"], good))
-    with pytest.raises(TokenFault, match="verify token"):
+    forged = signed_by("eve", issue_revocation(KEYS["node"], good))
+    with pytest.raises(TokenError, match="verify token"):
         state.add_roots(revoke=[forged], now_ns=NOW)
-    with pytest.raises(TokenFault, match="verify token"):
+    with pytest.raises(TokenError, match="verify token"):
         state.add_roots(require=[token("node", "org", "/dms", action="invoke")], now_ns=NOW)
     assert state.list_roots(NOW).document(DIDS["node"]) == {
         "did": {"uri": DIDS["node"]},
@@ -223,7 +223,9 @@ def test_the_store_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_saved_context() -> None:
     gone = token("node", "bob", "/dms")
     state = context(roots=[DIDS["org"]], require=[token("node", "org", "/dms")], revoked=["bare key"])
-    state.add_roots(revoke=[revoke(KEYS["node"], gone)], provide=[token("org", "node", "/dms")], now_ns=NOW)
+    state.add_roots(
+        revoke=[issue_revocation(KEYS["node"], gone)], provide=[token("org", "node", "/dms")], now_ns=NOW
+    )
     saved = state.anchors.document(DIDS["node"])
     did, anchors = parse_context(saved, NOW)
     assert did == DIDS["node"]
@@ -240,7 +242,7 @@ def test_a_saved_context() -> None:
     assert parse_context(saved, LATER + 1)[1].require == ()
     malformed: list[Any] = [None, [], {"roots": 5}, {"did": 5}, {"require": []}, {"require": {"tok": [5]}}]
     for broken in malformed:
-        with pytest.raises(TokenFault):
+        with pytest.raises(TokenError):
             parse_context(broken, NOW)
 
 
@@ -249,27 +251,27 @@ class TestPermits:
 
     def test_ourselves_and_roots(self) -> None:
         state = context(roots=[DIDS["org"]])
-        assert permits(state, DIDS["node"], "/dms", (), NOW).allowed
-        assert permits(state, DIDS["org"], "/dms", (), NOW).allowed
-        assert not permits(state, DIDS["eve"], "/dms", (), NOW).allowed
+        assert decide_access(state, DIDS["node"], "/dms", (), NOW).allowed
+        assert decide_access(state, DIDS["org"], "/dms", (), NOW).allowed
+        assert not decide_access(state, DIDS["eve"], "/dms", (), NOW).allowed
 
     @pytest.mark.parametrize("action", ["delegate", "invoke"])
     def test_a_token_of_ours(self, action: str) -> None:
         held = token("node", "bob", "/dms/node", action=action)
-        decision = permits(context(), DIDS["bob"], ASKED, [held], NOW)
+        decision = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert decision.allowed
         assert decision.token_keys == (held.key,)
         assert decision.token == held
-        assert not permits(context(), DIDS["bob"], "/dms/deployment", [held], NOW).allowed
-        assert not permits(context(), DIDS["eve"], ASKED, [held], NOW).allowed
-        assert not permits(context(), DIDS["bob"], ASKED, [held], LATER + 1).allowed
-        assert not permits(context(revoked=[held.key]), DIDS["bob"], ASKED, [held], NOW).allowed
+        assert not decide_access(context(), DIDS["bob"], "/dms/deployment", [held], NOW).allowed
+        assert not decide_access(context(), DIDS["eve"], ASKED, [held], NOW).allowed
+        assert not decide_access(context(), DIDS["bob"], ASKED, [held], LATER + 1).allowed
+        assert not decide_access(context(revoked=[held.key]), DIDS["bob"], ASKED, [held], NOW).allowed
 
     def test_tokens_of_others(self) -> None:
         held = token("org", "bob", "/dms")
-        assert permits(requiring(), DIDS["bob"], ASKED, [held], NOW).allowed
-        assert permits(context(roots=[DIDS["org"]]), DIDS["bob"], ASKED, [held], NOW).allowed
-        refused = permits(context(), DIDS["bob"], ASKED, [held], NOW)
+        assert decide_access(requiring(), DIDS["bob"], ASKED, [held], NOW).allowed
+        assert decide_access(context(roots=[DIDS["org"]]), DIDS["bob"], ASKED, [held], NOW).allowed
+        refused = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert "trusts no issuer" in refused.why
 
     @pytest.mark.parametrize(
@@ -283,13 +285,13 @@ class TestPermits:
         ],
     )
     def test_what_does_not_do(self, held: Token, why: str) -> None:
-        decision = permits(context(), DIDS["bob"], ASKED, [held], NOW)
+        decision = decide_access(context(), DIDS["bob"], ASKED, [held], NOW)
         assert not decision.allowed
         assert why in decision.why
 
     def test_a_broadcast_needs_its_topic(self) -> None:
-        def may(topic: str, held: Token) -> Decision:
-            return permits(context(), DIDS["bob"], "/broadcast/status", [held], NOW, topic=topic)
+        def may(topic: str, held: Token) -> AccessDecision:
+            return decide_access(context(), DIDS["bob"], "/broadcast/status", [held], NOW, topic=topic)
 
         for action in ("delegate", "broadcast"):
             held = token("node", "bob", "/broadcast", action=action, topics=["/nunet/hello"])

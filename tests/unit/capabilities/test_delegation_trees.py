@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from capabilities.token.rules.chains import ChainCache, covered, verify
-from capabilities.token.rules.tokens import Token, TokenFault
+from capabilities.token.rules.chains import ChainCache, covered, verify_token
+from capabilities.token.rules.tokens import Token, TokenError
 from tests.unit.capabilities.people import DIDS, NOW, SECOND, token
 
 pytestmark = pytest.mark.slow
@@ -97,8 +97,8 @@ def _some(draw: random.Random, values: tuple[str, ...]) -> tuple[str, ...]:
 
 def accepted(one: Token, now_ns: int, revoked: set[str], cache: ChainCache) -> bool:
     try:
-        verify(one, now_ns=now_ns, revoked=revoked, cache=cache)
-    except TokenFault:
+        verify_token(one, now_ns=now_ns, revoked=revoked, cache=cache)
+    except TokenError:
         return False
     return True
 

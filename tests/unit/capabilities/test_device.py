@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import hardware_wallet
-from capabilities.key.rules.did import did_of, key_of
-from capabilities.key.rules.hardware_wallet import LedgerKey, ledger_key
+from capabilities.key.rules.did import decode_did_key, encode_did_key
+from capabilities.key.rules.hardware_wallet import LedgerKey, read_wallet_key
 from capabilities.key.rules.keys import KeyType
 from capabilities.key.rules.wallet_signatures import ORDER
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import issue, revoke, verify
+from capabilities.token.rules.tokens import issue_revocation, issue_token, verify_token
 from tests.support import ledger_cli
 from tests.support.services import wait_for
 
@@ -41,7 +41,7 @@ def known(tmp_path_factory: pytest.TempPathFactory) -> LedgerKey:
     """The key of account 3, of which the program was asked once."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DMS_LEDGER_CLI", str(ledger_cli.install(tmp_path_factory.mktemp("program"))))
-        return ledger_key(3)
+        return read_wallet_key(3)
 
 
 def refusal_of(mode: str, call: object, *arguments: object) -> Refusal:
@@ -53,16 +53,16 @@ def refusal_of(mode: str, call: object, *arguments: object) -> Refusal:
 
 
 def test_what_it_signs_verifies_like_any_token(known: LedgerKey) -> None:
-    did = did_of(known.public)
+    did = encode_did_key(known.public)
     assert did.startswith("did:key:zzCHUy")
-    assert key_of(did).type is KeyType.Eth
-    assert did_of(ledger_key(4).public) != did
+    assert decode_did_key(did).type is KeyType.Eth
+    assert encode_did_key(read_wallet_key(4).public) != did
     now = time.time_ns()
-    token = issue(known, action="delegate", subject=did, capabilities=["/dms"], expires_ns=now + 10**12)
-    verify(token, now_ns=now)
-    verify(revoke(known, token), now_ns=now)
+    token = issue_token(known, action="delegate", subject=did, capabilities=["/dms"], expires_ns=now + 10**12)
+    verify_token(token, now_ns=now)
+    verify_token(issue_revocation(known, token), now_ns=now)
     with pytest.raises(Refusal, match="signature"):
-        verify(dataclasses.replace(token, capabilities=("/",)), now_ns=now)
+        verify_token(dataclasses.replace(token, capabilities=("/",)), now_ns=now)
 
 
 @pytest.mark.parametrize("mode", ["high", "low", "flat"])
@@ -89,7 +89,7 @@ def test_refused_on_the_device(known: LedgerKey) -> None:
     refusal = refusal_of("refuse", known.sign, MESSAGE)
     assert refusal.code == "ledger_refused"
     assert "sign failed with exit code 1: Error: denied by the user (0x6985)" in refusal.detail
-    assert "signal 9: it printed no reason" in refusal_of("killed", ledger_key, 0).detail
+    assert "signal 9: it printed no reason" in refusal_of("killed", read_wallet_key, 0).detail
 
 
 @pytest.mark.parametrize(
@@ -111,19 +111,19 @@ def test_refused_on_the_device(known: LedgerKey) -> None:
     ],
 )
 def test_garbage(mode: str, said: str, known: LedgerKey) -> None:
-    for refusal in (refusal_of(mode, ledger_key, 0), refusal_of(mode, known.sign, MESSAGE)):
+    for refusal in (refusal_of(mode, read_wallet_key, 0), refusal_of(mode, known.sign, MESSAGE)):
         assert refusal.code == "ledger_output"
         assert any(words in refusal.detail for words in said.split("|")), refusal.detail
 
 
 def test_an_address_that_is_not_the_keys(known: LedgerKey) -> None:
     text = f'write:{{"key":"{known.public.raw.hex()}","address":"0x{"0" * 40}"}}'
-    assert known.address in refusal_of(text, ledger_key, 0).detail
+    assert known.address in refusal_of(text, read_wallet_key, 0).detail
 
 
 def test_a_compressed_key_without_address_will_do(known: LedgerKey, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STAND_IN", f'write:{{"key":"0x{known.public.raw.hex().upper()}"}}')
-    assert ledger_key(3) == known
+    assert read_wallet_key(3) == known
 
 
 def test_a_hang_ends_with_all_that_it_began(
@@ -153,13 +153,13 @@ def test_a_program_that_is_missing_or_does_not_start(
     program: Path, known: LedgerKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program.write_text("#!/nowhere/at/all\n")
-    assert "does not start" in refusal_of("", ledger_key, 0).detail
+    assert "does not start" in refusal_of("", read_wallet_key, 0).detail
     program.unlink()
     refusal = refusal_of("", known.sign, MESSAGE)
     assert refusal.code == "ledger_program_missing"
     assert "DMS_LEDGER_CLI" in refusal.hint
     monkeypatch.setenv("DMS_LEDGER_CLI", "/nowhere/ledger")
-    assert "/nowhere/ledger" in refusal_of("", ledger_key, 0).detail
+    assert "/nowhere/ledger" in refusal_of("", read_wallet_key, 0).detail
 
 
 def test_more_than_verifies_is_not_asked_for(known: LedgerKey) -> None:

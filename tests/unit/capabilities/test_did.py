@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.key.rules.base58 import b58decode
-from capabilities.key.rules.did import DidFault, check, did_of, key_of
+from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key, validate_did
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey
 from tests.unit.capabilities.test_keys import vectors
 
@@ -23,9 +23,9 @@ PREFIXES = {
 def test_vectors(name: str) -> None:
     kind = KeyType.Secp256k1 if name == "secp256k1" else KeyType.Ed25519
     for did, vector in vectors(f"did-key/{name}.json").items():
-        key = key_of(did)
+        key = decode_did_key(did)
         assert key.type is kind
-        assert did_of(key) == did
+        assert encode_did_key(key) == did
         if "seed" in vector and kind is KeyType.Ed25519:
             assert PrivateKey(kind, bytes.fromhex(vector["seed"])).public == key
         pair = vector["verificationKeyPair"]
@@ -39,8 +39,8 @@ def test_every_type_has_its_prefix(kind: KeyType) -> None:
     like = KeyType.Secp256k1 if kind is KeyType.Secp256k1 else like
     for _ in range(20):
         key = PublicKey(kind, PrivateKey.generate(like).public.raw)
-        assert did_of(key).startswith(PREFIXES[kind])
-        assert key_of(did_of(key)) == key
+        assert encode_did_key(key).startswith(PREFIXES[kind])
+        assert decode_did_key(encode_did_key(key)) == key
 
 
 @pytest.mark.parametrize(
@@ -63,18 +63,18 @@ def test_every_type_has_its_prefix(kind: KeyType) -> None:
     ],
 )
 def test_what_names_no_key(did: str) -> None:
-    with pytest.raises(DidFault):
-        key_of(did)
+    with pytest.raises(InvalidDidError):
+        decode_did_key(did)
 
 
 def test_none_is_a_did_too() -> None:
-    assert check("") == ""
-    assert check("did:web:example.org") == "did:web:example.org"
+    assert validate_did("") == ""
+    assert validate_did("did:web:example.org") == "did:web:example.org"
 
 
 @given(st.text(max_size=80))
 def test_hostile_text_is_refused_with_a_reason(text: str) -> None:
     for candidate in (text, "did:key:" + text, "did:key:z" + text):
-        with pytest.raises(DidFault) as caught:
-            key_of(candidate)
+        with pytest.raises(InvalidDidError) as caught:
+            decode_did_key(candidate)
         assert caught.value.detail

@@ -12,7 +12,12 @@ from django.db import connection
 from django.utils import timezone
 
 from capabilities.models import Identity, Token
-from capabilities.services import delegate, grant, identity_for_user, revoke
+from capabilities.services import (
+    delegate_capabilities,
+    ensure_user_identity,
+    grant_capabilities,
+    revoke_issued_token,
+)
 from capabilities.token import selectors as forest
 from capabilities.token.rules.tokens import TokenList
 from dmsweb.accounts.models import User
@@ -26,14 +31,16 @@ DAY = timedelta(days=1)
 def line() -> list[Token]:
     """A token of the node and three that were handed on from it, one by the holder of the one before."""
     node = make_node().identity
-    people = [identity_for_user(User.objects.create(username=name)) for name in ("ann", "ben", "cleo", "dan")]
-    grant(node, people[0].did, ["/a"], 100 * DAY)
+    people = [
+        ensure_user_identity(User.objects.create(username=name)) for name in ("ann", "ben", "cleo", "dan")
+    ]
+    grant_capabilities(node, people[0].did, ["/a"], 100 * DAY)
     for giver, taker in zip(people, people[1:], strict=False):
-        delegate(giver, taker.did, ["/a"], 50 * DAY)
+        delegate_capabilities(giver, taker.did, ["/a"], 50 * DAY)
     return list(Token.objects.order_by("pk"))
 
 
-def words(branches: list[forest.Branch], depth: int = 0) -> list[tuple[int, str, str]]:
+def words(branches: list[forest.TokenTreeNode], depth: int = 0) -> list[tuple[int, str, str]]:
     found = []
     for branch in branches:
         found += [(depth, branch.row.owner.name, branch.state), *words(branch.children, depth + 1)]
@@ -42,7 +49,11 @@ def words(branches: list[forest.Branch], depth: int = 0) -> list[tuple[int, str,
 
 def seen(*, past: bool = False) -> list[tuple[int, str, str]]:
     now, visible = timezone.now(), Token.objects.select_related("owner")
-    return words(forest.grow(list(forest.tops(visible, now, past=past)), visible, now, past=past))
+    return words(
+        forest.build_token_trees(
+            list(forest.list_top_level_tokens(visible, now, past=past)), visible, now, past=past
+        )
+    )
 
 
 def test_each_stands_under_the_one_it_rests_on(line: list[Token]) -> None:
@@ -50,7 +61,7 @@ def test_each_stands_under_the_one_it_rests_on(line: list[Token]) -> None:
 
 
 def test_what_a_revoked_link_carries_is_void(line: list[Token]) -> None:
-    revoke(line[1])
+    revoke_issued_token(line[1])
     assert [state for _, _, state in seen(past=True)] == ["in force", "revoked", "void", "void"]
     assert seen() == [(0, "ann", "in force")]
 
@@ -78,8 +89,8 @@ def test_tokens_of_earlier_releases_find_what_they_rest_on(line: list[Token]) ->
 
 def test_what_a_token_is_goes_with_its_links(line: list[Token]) -> None:
     now, visible = timezone.now(), Token.objects.all()
-    trees = forest.grow(list(forest.tops(visible, now)), visible, now)
-    assert forest.dids(trees) == set(
+    trees = forest.build_token_trees(list(forest.list_top_level_tokens(visible, now)), visible, now)
+    assert forest.collect_tree_dids(trees) == set(
         Identity.objects.filter(name__in=["ann", "ben", "cleo", "dan"]).values_list("did", flat=True)
     ) | {line[0].issuer}
-    assert len(list(TokenList.of_any(line[3].document).tokens[0].links())) == 4
+    assert len(list(TokenList.from_token_or_list(line[3].document).tokens[0].iter_chain())) == 4

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from celery import Celery
 
-from capabilities.rules.full_disk import disk_full
+from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from node.logger.rules.lines import document
 
@@ -42,7 +42,7 @@ def test_a_full_disk_says_which_what_is_needed_and_what_to_do(tmp_path: Path) ->
         OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "a" / "file")),
         full_table(),
     ):
-        found = disk_full(chained(cause), tmp_path)
+        found = find_disk_full_refusal(chained(cause), tmp_path)
         assert found is not None and (found.code, found.status) == ("disk_full", 507)
         assert found.detail.startswith(f"the disk that holds {tmp_path}")
         assert "MiB are free, 200 MiB are needed" in found.detail
@@ -59,7 +59,7 @@ def test_a_full_disk_says_which_what_is_needed_and_what_to_do(tmp_path: Path) ->
     ],
 )
 def test_nothing_else_is_taken_for_one(error: Exception, tmp_path: Path) -> None:
-    assert disk_full(chained(error), tmp_path) is None
+    assert find_disk_full_refusal(chained(error), tmp_path) is None
 
 
 def test_a_log_line_says_it_in_a_sentence_instead_of_a_traceback() -> None:

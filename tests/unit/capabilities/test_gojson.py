@@ -12,17 +12,17 @@ from hypothesis import strategies as st
 
 from capabilities.rules.gojson import (
     UINT64_MAX,
-    JsonFault,
-    bytes_of,
+    InvalidJsonError,
     dumpb,
     dumps,
     loads,
-    members,
     quote,
     quote_bytes,
-    text_of,
-    texts_of,
-    uint64_of,
+    read_json_bytes,
+    read_json_fields,
+    read_json_string,
+    read_json_strings,
+    read_json_uint64,
 )
 
 NAMES = frozenset({"msg", "opt"})
@@ -90,7 +90,7 @@ def test_half_a_surrogate_pair_becomes_a_replacement(data: bytes, value: object)
     ],
 )
 def test_bytes_that_are_not_utf8_are_refused_with_their_place(data: bytes, place: str) -> None:
-    with pytest.raises(JsonFault, match="not UTF-8") as caught:
+    with pytest.raises(InvalidJsonError, match="not UTF-8") as caught:
         loads(data, max_bytes=100)
     assert caught.value.code == "invalid_message"
     assert caught.value.detail.endswith(place)
@@ -115,7 +115,7 @@ def test_bytes_that_are_not_utf8_are_refused_with_their_place(data: bytes, place
     ],
 )
 def test_what_is_no_json(data: bytes) -> None:
-    with pytest.raises(JsonFault) as caught:
+    with pytest.raises(InvalidJsonError) as caught:
         loads(data, max_bytes=1 << 20)
     assert caught.value.code == "invalid_message"
     assert len(caught.value.detail) < 300
@@ -123,46 +123,50 @@ def test_what_is_no_json(data: bytes) -> None:
 
 @pytest.mark.parametrize("text", ['{"a":1,"a":1}', '[{"x":{"b":1,"a":1,"b":2}}]', '{"a":1,"\\u0061":2}'])
 def test_a_name_stands_once(text: str) -> None:
-    with pytest.raises(JsonFault, match="given twice"):
+    with pytest.raises(InvalidJsonError, match="given twice"):
         loads(text.encode(), max_bytes=100)
 
 
 def test_the_size_is_bounded() -> None:
     assert loads(b'"1234"', max_bytes=6) == "1234"
-    with pytest.raises(JsonFault, match="6 bytes of JSON, 5 are allowed"):
+    with pytest.raises(InvalidJsonError, match="6 bytes of JSON, 5 are allowed"):
         loads(b'"1234"', max_bytes=5)
 
 
 def test_members() -> None:
-    assert members({"MSG": 1, "oPt": 2, "other": 3}, NAMES, "x") == {"msg": 1, "opt": 2}
+    assert read_json_fields({"MSG": 1, "oPt": 2, "other": 3}, NAMES, "x") == {"msg": 1, "opt": 2}
     for twice in ({"msg": 1, "MSG": 2}, {"MSG": 1, "Msg": 2}):
-        with pytest.raises(JsonFault, match="given twice"):
-            members(twice, NAMES, "x")
+        with pytest.raises(InvalidJsonError, match="given twice"):
+            read_json_fields(twice, NAMES, "x")
     others: list[Any] = [None, [], "x", 1, True]
     for other in others:
-        with pytest.raises(JsonFault, match="an object is needed"):
-            members(other, NAMES, "x")
+        with pytest.raises(InvalidJsonError, match="an object is needed"):
+            read_json_fields(other, NAMES, "x")
 
 
 def test_typed_members() -> None:
-    assert (text_of(None, "x"), text_of("a", "x")) == ("", "a")
-    assert (texts_of(None, "x"), texts_of(["a"], "x")) == ((), ("a",))
-    assert (uint64_of(None, "x"), uint64_of(UINT64_MAX, "x")) == (0, UINT64_MAX)
-    assert (bytes_of(None, "x"), bytes_of("", "x"), bytes_of("//4=", "x")) == (None, b"", b"\xff\xfe")
+    assert (read_json_string(None, "x"), read_json_string("a", "x")) == ("", "a")
+    assert (read_json_strings(None, "x"), read_json_strings(["a"], "x")) == ((), ("a",))
+    assert (read_json_uint64(None, "x"), read_json_uint64(UINT64_MAX, "x")) == (0, UINT64_MAX)
+    assert (read_json_bytes(None, "x"), read_json_bytes("", "x"), read_json_bytes("//4=", "x")) == (
+        None,
+        b"",
+        b"\xff\xfe",
+    )
     refused: list[tuple[Callable[[Any, str], Any], list[Any]]] = [
-        (text_of, [1, [], True]),
-        (texts_of, ["a", [1], {}]),
-        (uint64_of, [-1, UINT64_MAX + 1, 1.0, "1", True]),
-        (bytes_of, ["//4", "//4=\n", "_-8=", "é", 1, ["//4="]]),
+        (read_json_string, [1, [], True]),
+        (read_json_strings, ["a", [1], {}]),
+        (read_json_uint64, [-1, UINT64_MAX + 1, 1.0, "1", True]),
+        (read_json_bytes, ["//4", "//4=\n", "_-8=", "é", 1, ["//4="]]),
     ]
     for read, values in refused:
         for value in values:
-            with pytest.raises(JsonFault):
+            with pytest.raises(InvalidJsonError):
                 read(value, "x")
 
 
 @pytest.mark.parametrize("levels", [901, 5_000])
 def test_depth_limit_is_the_same_in_every_python(levels: int) -> None:
     assert loads(b'{"a":' * 500 + b"1" + b"}" * 500, max_bytes=1 << 20)
-    with pytest.raises(JsonFault, match="nested too deeply"):
+    with pytest.raises(InvalidJsonError, match="nested too deeply"):
         loads(b"[" * levels + b"]" * levels, max_bytes=1 << 20)

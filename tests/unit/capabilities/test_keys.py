@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.key.rules.base58 import b58decode, b58encode
-from capabilities.key.rules.keys import KeyFault, KeyType, PrivateKey, PublicKey
+from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
 from tests.support.require import require
 
 LOW_ORDER = bytes([1]) + bytes(31)
@@ -53,9 +53,9 @@ def test_libp2p_peer_ids() -> None:
     for vector in data["keys"]:
         public, private = (bytes.fromhex(vector[f"{half}_protobuf_hex"]) for half in ("public", "private"))
         if vector["type"] not in ("ed25519", "secp256k1"):
-            with pytest.raises(KeyFault):
+            with pytest.raises(InvalidKeyError):
                 PublicKey.unmarshal(public)
-            with pytest.raises(KeyFault, match="hash"):
+            with pytest.raises(InvalidKeyError, match="hash"):
                 PublicKey.from_peer_id(vector["derived_peer_id_base58"])
             continue
         key = PublicKey.unmarshal(public)
@@ -111,7 +111,7 @@ def test_what_is_no_key_is_refused(framed: bytes) -> None:
     for parse in (PublicKey.unmarshal, PrivateKey.unmarshal):
         try:
             parse(framed)
-        except KeyFault:
+        except InvalidKeyError:
             continue
         pytest.fail("random bytes made a key")
 
@@ -128,23 +128,23 @@ def test_what_is_no_key_is_refused(framed: bytes) -> None:
     ],
 )
 def test_malformed_public_keys(framed: bytes) -> None:
-    with pytest.raises(KeyFault):
+    with pytest.raises(InvalidKeyError):
         PublicKey.unmarshal(framed)
 
 
 def test_a_private_key_with_a_foreign_public_half_is_refused() -> None:
     key, other = KEYS[KeyType.Ed25519]
     framed = key.marshal()[:-32] + other.public.raw
-    with pytest.raises(KeyFault, match="public half"):
+    with pytest.raises(InvalidKeyError, match="public half"):
         PrivateKey.unmarshal(framed)
 
 
 def test_only_two_types_sign() -> None:
     for kind in (KeyType.Eth, KeyType.Cardano):
-        with pytest.raises(KeyFault, match="unsupported key type"):
+        with pytest.raises(InvalidKeyError, match="unsupported key type"):
             PrivateKey.generate(kind)
     for scalar in (bytes(32), b"\xff" * 32):
-        with pytest.raises(KeyFault):
+        with pytest.raises(InvalidKeyError):
             PrivateKey(KeyType.Secp256k1, scalar)
 
 
@@ -164,5 +164,5 @@ def test_base58_has_one_text_for_each_value(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["", "0", "Qm" + "1" * 600, "b" + "a" * 30, "b$$", "12D3KooW\u00e9", "111"])
 def test_what_is_no_peer_id(text: str) -> None:
-    with pytest.raises(KeyFault):
+    with pytest.raises(InvalidKeyError):
         PublicKey.from_peer_id(text)

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.key.rules import keystore
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from capabilities.key.rules.keystore import KeystoreFault, seal, unseal
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.key.rules.keystore import KeystoreError, seal_key, unseal_key
 
 PASSPHRASE = "correct horse"
 
@@ -27,7 +27,7 @@ def key() -> PrivateKey:
 
 @pytest.fixture(scope="module")
 def sealed(key: PrivateKey) -> dict[str, Any]:
-    return seal("dms", key, PASSPHRASE)
+    return seal_key("dms", key, PASSPHRASE)
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def document(sealed: dict[str, Any]) -> dict[str, Any]:
 def test_the_layout(key: PrivateKey, monkeypatch: pytest.MonkeyPatch) -> None:
     """The key is sealed at the cost of a real site; other tests save that."""
     monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=Numbers().keystore_n))
-    document = seal("dms", key, PASSPHRASE)
+    document = seal_key("dms", key, PASSPHRASE)
     assert list(document) == ["id", "version", "crypto"]
     crypto = document["crypto"]
     assert list(crypto) == ["cipher", "ciphertext", "cipherparams", "kdf", "kdfparams", "mac"]
@@ -53,40 +53,40 @@ def test_the_layout(key: PrivateKey, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(bytes.fromhex(params["salt"])) == 64
     assert len(bytes.fromhex(crypto["cipherparams"]["iv"])) == 16
     assert len(bytes.fromhex(crypto["mac"])) == 32
-    assert unseal(document, PASSPHRASE).public == key.public
+    assert unseal_key(document, PASSPHRASE).public == key.public
 
 
 def test_a_cost_that_no_file_may_ask_for_makes_no_file(
     key: PrivateKey, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=1024))
-    assert unseal(seal("dms", key, PASSPHRASE), PASSPHRASE).public == key.public
+    assert unseal_key(seal_key("dms", key, PASSPHRASE), PASSPHRASE).public == key.public
     for wrong in (512, 1025, 1 << 24):
         monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=wrong))
-        with pytest.raises(KeystoreFault, match="out of bounds"):
-            seal("dms", key, PASSPHRASE)
+        with pytest.raises(KeystoreError, match="out of bounds"):
+            seal_key("dms", key, PASSPHRASE)
 
 
 def test_through_a_file(tmp_path: Path, key: PrivateKey, document: dict[str, Any]) -> None:
     path = tmp_path / "key" / "dms.json"
-    keystore.write(path, document)
+    keystore.write_keystore(path, document)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
     assert path.read_text() == json.dumps(document, indent=2)
     assert list(path.parent.iterdir()) == [path]
-    assert unseal(keystore.read(path), PASSPHRASE).public == key.public
-    with pytest.raises(KeystoreFault, match="mac mismatch"):
-        keystore.delete(path, "wrong")
-    keystore.delete(path, PASSPHRASE)
-    with pytest.raises(KeystoreFault, match="key not found"):
-        keystore.read(path)
+    assert unseal_key(keystore.read_keystore(path), PASSPHRASE).public == key.public
+    with pytest.raises(KeystoreError, match="mac mismatch"):
+        keystore.delete_keystore(path, "wrong")
+    keystore.delete_keystore(path, PASSPHRASE)
+    with pytest.raises(KeystoreError, match="key not found"):
+        keystore.read_keystore(path)
 
 
 def test_who_makes_a_key_at_once_gets_the_same(tmp_path: Path) -> None:
     path = tmp_path / "key" / "user.json"
     with ThreadPoolExecutor(2) as pool:
-        found = list(pool.map(lambda _: keystore.read_or_make(path, PASSPHRASE), range(2)))
-    assert found[0].public == found[1].public == unseal(keystore.read(path), PASSPHRASE).public
+        found = list(pool.map(lambda _: keystore.load_or_create_key(path, PASSPHRASE), range(2)))
+    assert found[0].public == found[1].public == unseal_key(keystore.read_keystore(path), PASSPHRASE).public
     assert [file.name for file in path.parent.iterdir()] == ["user.json"]
 
 
@@ -94,32 +94,32 @@ def test_cheap_documents_of_others_open_too(monkeypatch: pytest.MonkeyPatch) -> 
     """The cost stands in the file; a short passphrase of an old file still opens it."""
     monkeypatch.setattr(keystore, "PASSPHRASE_MIN", 1)
     key = PrivateKey.generate(KeyType.Secp256k1)
-    old = seal("old", key, "x", n=1024)
+    old = seal_key("old", key, "x", n=1024)
     monkeypatch.setattr(keystore, "NUMBERS", replace(NUMBERS, keystore_n=Numbers().keystore_n))
-    assert unseal(old, "x").public == key.public
+    assert unseal_key(old, "x").public == key.public
 
 
 def test_passphrases_that_protect_nothing(key: PrivateKey, document: dict[str, Any]) -> None:
     for passphrase, code in (("", "passphrase_empty"), ("seven77", "passphrase_short")):
-        with pytest.raises(KeystoreFault) as caught:
-            seal("dms", key, passphrase)
+        with pytest.raises(KeystoreError) as caught:
+            seal_key("dms", key, passphrase)
         assert caught.value.code == code
-    with pytest.raises(KeystoreFault) as caught:
-        unseal(document, "")
+    with pytest.raises(KeystoreError) as caught:
+        unseal_key(document, "")
     assert caught.value.code == "passphrase_empty"
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "../dms", "x" * 65, "new\nline", ".hidden"])
 def test_names_that_are_no_file_names(name: str, key: PrivateKey) -> None:
-    with pytest.raises(KeystoreFault):
-        seal(name, key, PASSPHRASE)
+    with pytest.raises(KeystoreError):
+        seal_key(name, key, PASSPHRASE)
 
 
 def test_an_altered_ciphertext(document: dict[str, Any]) -> None:
     text = document["crypto"]["ciphertext"]
     document["crypto"]["ciphertext"] = ("0" if text[0] != "0" else "1") + text[1:]
-    with pytest.raises(KeystoreFault) as caught:
-        unseal(document, PASSPHRASE)
+    with pytest.raises(KeystoreError) as caught:
+        unseal_key(document, PASSPHRASE)
     assert caught.value.code == "keystore_mac"
 
 
@@ -160,8 +160,8 @@ def test_hostile_members_are_refused_before_any_work(
     for name in where[:-1]:
         target = target[name]
     target[where[-1]] = value
-    with pytest.raises(KeystoreFault) as caught:
-        unseal(document, PASSPHRASE)
+    with pytest.raises(KeystoreError) as caught:
+        unseal_key(document, PASSPHRASE)
     assert caught.value.detail
 
 
@@ -169,5 +169,5 @@ def test_hostile_members_are_refused_before_any_work(
 def test_files_that_hold_no_key(tmp_path: Path, data: bytes) -> None:
     path = tmp_path / "dms.json"
     path.write_bytes(data)
-    with pytest.raises(KeystoreFault):
-        keystore.read(path)
+    with pytest.raises(KeystoreError):
+        keystore.read_keystore(path)

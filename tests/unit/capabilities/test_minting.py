@@ -6,8 +6,8 @@ import pytest
 
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.token.rules.token_format import issue
-from capabilities.token.rules.tokens import TokenFault, TokenList, verify
+from capabilities.token.rules.token_format import issue_token
+from capabilities.token.rules.tokens import TokenError, TokenList, verify_token
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, token
 
 SOON = NOW + 30 * SECOND
@@ -20,8 +20,8 @@ def bob(**more: object) -> CapabilityContext:
 def test_grant() -> None:
     granted = bob().grant(KEYS["bob"], subject=DIDS["eve"], capabilities=["/x"], expires_ns=LATER, depth=1)
     assert (granted.issuer, granted.action, granted.chain) == (DIDS["bob"], "delegate", None)
-    verify(granted, now_ns=NOW)
-    with pytest.raises(TokenFault) as caught:
+    verify_token(granted, now_ns=NOW)
+    with pytest.raises(TokenError) as caught:
         bob().grant(KEYS["eve"], subject=DIDS["eve"], capabilities=["/x"], expires_ns=LATER)
     assert caught.value.code == "bad_context"
 
@@ -35,7 +35,7 @@ def test_delegate_rests_on_every_anchor_that_covers_all() -> None:
     minted = state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=["/dms/node"], topics=["/t/a"])
     assert [item.chain for item in minted] == [wide]
     for item in minted:
-        verify(item, now_ns=NOW)
+        verify_token(item, now_ns=NOW)
 
 
 def test_delegate_refuses_what_no_single_anchor_covers() -> None:
@@ -43,7 +43,7 @@ def test_delegate_refuses_what_no_single_anchor_covers() -> None:
         provide=[token("org", "bob", "/a"), token("org", "bob", "/b"), token("org", "bob", "/c", depth=1)]
     )
     for paths, expires in ((["/a", "/b"], 0), (["/c"], 0), (["/a"], LATER + 1), (["/"], 0)):
-        with pytest.raises(TokenFault) as caught:
+        with pytest.raises(TokenError) as caught:
             state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=paths, expires_ns=expires)
         assert caught.value.code == "not_authorized"
         assert caught.value.hint
@@ -65,7 +65,7 @@ def test_self_signing() -> None:
         return [item.chain for item in minted]
 
     assert (chains("no"), chains("also"), chains("only")) == ([anchor], [anchor, None], [None])
-    with pytest.raises(TokenFault, match="expiry of its own"):
+    with pytest.raises(TokenError, match="expiry of its own"):
         state.delegate(KEYS["bob"], subject=DIDS["eve"], capabilities=["/a"], self_sign="only")
 
 
@@ -86,7 +86,7 @@ def test_a_message_and_its_reply_between_strangers() -> None:
     assert [item.action for item in TokenList.parse(blob).tokens] == ["invoke", "invoke", "delegate"]
     callee.consume(DIDS["bob"], blob, NOW)
     callee.require(DIDS["actor"], DIDS["nodeid"], [behavior], NOW)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         callee.require(DIDS["actor"], DIDS["nodeid"], ["/public"], NOW)
     answer = callee.provide(
         KEYS["node"],
@@ -99,9 +99,9 @@ def test_a_message_and_its_reply_between_strangers() -> None:
     callee.discard(blob)
     caller.consume(DIDS["node"], answer, NOW)
     caller.require(DIDS["nodeid"], DIDS["actor"], [reply_to], NOW)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         caller.require(DIDS["nodeid"], DIDS["actor"], ["/dms/actor/replyto/8"], NOW)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         caller.require(DIDS["nodeid"], DIDS["actor"], [reply_to], SOON + 1)
 
 
@@ -117,7 +117,7 @@ def test_a_broadcast() -> None:
     )
     hearer.consume(DIDS["bob"], blob, NOW)
     hearer.require_broadcast(DIDS["actor"], "/nunet/hello", ["/broadcast/hello"], NOW)
-    with pytest.raises(TokenFault):
+    with pytest.raises(TokenError):
         hearer.require_broadcast(DIDS["actor"], "/nunet/other", ["/broadcast/hello"], NOW)
 
 
@@ -126,7 +126,7 @@ def test_a_message_has_no_more_tokens_than_its_receiver_reads(useful: str) -> No
     """The only token that counts comes last: from the receiver itself, or from the issuer whom it trusts."""
     keys = [PrivateKey.generate() for _ in range(40)] if useful == "node" else [KEYS["org"]] * 40
     others = [
-        issue(key, action="delegate", subject=DIDS["bob"], capabilities=["/dms"], expires_ns=LATER)
+        issue_token(key, action="delegate", subject=DIDS["bob"], capabilities=["/dms"], expires_ns=LATER)
         for key in keys
     ]
     callee = CapabilityContext(DIDS["node"], require=[token("node", "unit", "/dms")])
@@ -153,17 +153,17 @@ def test_a_broadcast_has_no_more_tokens_than_its_hearers_read() -> None:
 
 def test_nothing_to_provide() -> None:
     asked = {"target_did": DIDS["node"], "own_id": DIDS["actor"], "target_id": DIDS["nodeid"]}
-    with pytest.raises(TokenFault, match="no capabilities"):
+    with pytest.raises(TokenError, match="no capabilities"):
         bob().provide(KEYS["bob"], **asked, expires_ns=SOON, invoke=[])
-    with pytest.raises(TokenFault, match="no invocation capabilities"):
+    with pytest.raises(TokenError, match="no invocation capabilities"):
         bob().provide(KEYS["bob"], **asked, expires_ns=SOON, invoke=[], delegate=["/r"])
-    with pytest.raises(TokenFault, match="no capabilities"):
+    with pytest.raises(TokenError, match="no capabilities"):
         bob().provide_broadcast(
             KEYS["bob"], own_id=DIDS["actor"], topic="/t", expires_ns=SOON, capabilities=[]
         )
 
 
 def test_the_key_must_be_the_contexts() -> None:
-    with pytest.raises(TokenFault, match="bad context"):
+    with pytest.raises(TokenError, match="bad context"):
         bob().revoke(KEYS["eve"], token("bob", "eve", "/x"))
     assert bob().revoke(KEYS["bob"], token("bob", "eve", "/x")).action == "revoke"

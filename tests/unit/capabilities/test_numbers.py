@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 
 
 def test_the_deadlines_of_the_original_are_one_setting_and_each_can_differ() -> None:

@@ -7,15 +7,15 @@ from hypothesis import strategies as st
 
 from capabilities.people.rules import (
     ADMIN,
-    BUILT_IN,
+    BUILT_IN_ROLES,
     DEPLOYER,
     OPERATOR,
     VIEWER,
-    missing,
-    name_faults,
-    normal,
-    path_faults,
-    same,
+    check_capability_paths,
+    check_role_name,
+    has_same_capabilities,
+    list_missing_capabilities,
+    normalize_capabilities,
 )
 from capabilities.token.rules.chains import covered
 
@@ -25,33 +25,33 @@ PATHS = st.lists(SEGMENTS.map(lambda parts: "/" + "/".join(parts)), max_size=8)
 
 @given(PATHS)
 def test_the_normal_form_allows_the_same_with_nothing_twice(paths):
-    short = normal(paths)
+    short = normalize_capabilities(paths)
     assert covered(short, paths)
     assert covered(tuple(paths), short)
-    assert normal(short) == short
+    assert normalize_capabilities(short) == short
     for path in short:
         assert not covered(tuple(other for other in short if other != path), [path])
 
 
 @given(PATHS, PATHS)
 def test_what_is_missing_is_what_is_not_covered(held, wanted):
-    lacking = missing(held, wanted)
+    lacking = list_missing_capabilities(held, wanted)
     assert covered((*held, *lacking), wanted)
     assert all(not covered(tuple(held), [path]) for path in lacking)
-    assert same(held, (*held, *normal(held)))
+    assert has_same_capabilities(held, (*held, *normalize_capabilities(held)))
 
 
 def test_each_built_in_role_holds_what_the_one_before_it_holds():
-    order = [BUILT_IN[name].capabilities for name in (VIEWER, DEPLOYER, OPERATOR, ADMIN)]
+    order = [BUILT_IN_ROLES[name].capabilities for name in (VIEWER, DEPLOYER, OPERATOR, ADMIN)]
     for less, more in zip(order, order[1:], strict=False):
-        assert missing(more, less) == ()
-        assert missing(less, more) != ()
-    for built in BUILT_IN.values():
-        assert path_faults(built.capabilities) == []
+        assert list_missing_capabilities(more, less) == ()
+        assert list_missing_capabilities(less, more) != ()
+    for built in BUILT_IN_ROLES.values():
+        assert check_capability_paths(built.capabilities) == []
 
 
 def test_bad_names_and_paths_are_said():
-    assert [name_faults(name) == [] for name in ("a", "on-call2", "A", "", "1a", "a b", "x" * 33)] == [
+    assert [check_role_name(name) == [] for name in ("a", "on-call2", "A", "", "1a", "a b", "x" * 33)] == [
         True,
         True,
         False,
@@ -61,6 +61,6 @@ def test_bad_names_and_paths_are_said():
         False,
     ]
     for bad in ("", "dms", "/dms/", "//", "/a b", "/é", "/" + "a" * 300):
-        assert path_faults([bad]), bad
-    assert path_faults([])
-    assert path_faults(["/"]) == []
+        assert check_capability_paths([bad]), bad
+    assert check_capability_paths([])
+    assert check_capability_paths(["/"]) == []

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.token.rules.api_scope import OF_A_DEPLOYMENT, Scope
+from capabilities.token.rules.api_scope import DEPLOYMENT_SCOPED_PATHS, ApiTokenScope
 from node.actors.registry import REGISTRY
 
 PATH = st.lists(st.sampled_from(["dms", "node", "deployment", "list", "a"]), min_size=1, max_size=4).map(
@@ -15,29 +15,31 @@ PATH = st.lists(st.sampled_from(["dms", "node", "deployment", "list", "a"]), min
 )
 PATHS = st.lists(PATH, max_size=4).map(tuple)
 MOMENT = st.none() | st.integers(0, 100).map(lambda n: datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=n))
-SCOPE = st.builds(Scope, PATHS, st.sampled_from(["", "one", "two"]), MOMENT)
+SCOPE = st.builds(ApiTokenScope, PATHS, st.sampled_from(["", "one", "two"]), MOMENT)
 
 
 @given(SCOPE, SCOPE, PATH)
 def test_a_token_made_with_a_token_lets_nothing_more_through(first, second, path):
-    if not first.beyond(second.capabilities, second.deployment, second.until):
-        assert not (first.lacks(path) and not second.lacks(path))
+    if not first.describe_excess(second.capabilities, second.deployment, second.until):
+        assert not (first.describe_denial(path) and not second.describe_denial(path))
         assert first.until is None or (second.until is not None and second.until <= first.until)
         assert not first.deployment or first.deployment == second.deployment
 
 
 def test_a_token_for_a_deployment_makes_nothing_new_and_leaves_the_machine_alone():
-    scope = Scope(deployment="d" * 64)
+    scope = ApiTokenScope(deployment="d" * 64)
     assert not scope.whole
     for path in ("/dms/node/deployment/new", "/dms/node/drain", "/dms/user/add", "/dms/token/new", "/dms/me"):
-        assert "is only for the deployment" in scope.lacks(path)
-    assert scope.lacks("/dms/node/deployment/logs") == ""
-    assert "covers only" in Scope(("/dms/node/deployment/list",)).lacks("/dms/node/deployment/listing")
-    assert Scope().whole
-    assert Scope(("/",)).whole
+        assert "is only for the deployment" in scope.describe_denial(path)
+    assert scope.describe_denial("/dms/node/deployment/logs") == ""
+    assert "covers only" in ApiTokenScope(("/dms/node/deployment/list",)).describe_denial(
+        "/dms/node/deployment/listing"
+    )
+    assert ApiTokenScope().whole
+    assert ApiTokenScope(("/",)).whole
 
 
 def test_what_is_listed_as_of_a_deployment_is_there():
     paths = [entry.path for entry in REGISTRY]
-    for listed in OF_A_DEPLOYMENT:
+    for listed in DEPLOYMENT_SCOPED_PATHS:
         assert any(path == listed or path.startswith(listed + "/") for path in paths), listed

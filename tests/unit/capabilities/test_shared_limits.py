@@ -11,11 +11,11 @@ from unittest.mock import patch
 import pytest
 from django.core.cache import cache
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits import supplies
 from capabilities.limits.buckets import SharedBuckets
-from capabilities.limits.locks import locked
+from capabilities.limits.locks import hold_cache_lock
 from capabilities.limits.supplies import SharedSupply
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from tests.support.services import wait_for
@@ -33,14 +33,14 @@ def two_in_all(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def has_room(supply: SharedSupply, holder: Holder = ALICE) -> bool:
-    with suppress(Refusal), supply.held(holder):
+    with suppress(Refusal), supply.hold_slot(holder):
         return True
     return False
 
 
 def test_a_refusal_names_the_part_and_the_setting() -> None:
-    with process().held(ALICE), pytest.raises(Refusal) as refused:
-        process().take(ALICE)
+    with process().hold_slot(ALICE), pytest.raises(Refusal) as refused:
+        process().acquire(ALICE)
     assert "you have 1, and your part is 1. The site has 2 (DMS_LOG_FOLLOWERS_MAX)" in refused.value.detail
     assert (refused.value.status, refused.value.hint) == (429, "close one")
 
@@ -53,7 +53,7 @@ def test_parts_and_groups_are_those_of_one_process(monkeypatch: pytest.MonkeyPat
             counts.append(0)
             with suppress(Refusal):
                 while True:
-                    stack.enter_context(processes[counts[-1] % 3].held(holder))
+                    stack.enter_context(processes[counts[-1] % 3].hold_slot(holder))
                     counts[-1] += 1
     assert counts == [16, 8, 4, 18]
 
@@ -61,31 +61,31 @@ def test_parts_and_groups_are_those_of_one_process(monkeypatch: pytest.MonkeyPat
 def test_of_many_at_once_exactly_the_part_gets_in(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 20)
     with ThreadPoolExecutor(30) as pool:
-        takes = [pool.submit(supply.take, ALICE) for supply in [process(), process(), process()] * 10]
+        takes = [pool.submit(supply.acquire, ALICE) for supply in [process(), process(), process()] * 10]
     assert len([take.result()() for take in takes if take.exception() is None]) == 10
 
 
 def test_giving_back_twice_frees_only_one() -> None:
     supply = process()
-    release = supply.take(ALICE)
+    release = supply.acquire(ALICE)
     release()
-    with supply.held(ALICE):
+    with supply.hold_slot(ALICE):
         release()
         assert not has_room(supply)
 
 
 def test_who_waits_gets_what_another_process_gives_back() -> None:
     with ThreadPoolExecutor(1) as pool:
-        with process().held(ALICE):
-            waiting = pool.submit(process().take, ALICE, 30)
+        with process().hold_slot(ALICE):
+            waiting = pool.submit(process().acquire, ALICE, 30)
         waiting.result(10)()
 
 
 def test_what_is_held_counts_again_after_the_cache_was_wiped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "supply_lease_s", 1.0)
-    with process().held(ALICE):
+    with process().hold_slot(ALICE):
         cache.clear()
-        wait_for(lambda: cache.get(process()._key(ALICE)), what="the renewal")
+        wait_for(lambda: cache.get(process()._build_cache_key(ALICE)), what="the renewal")
         assert not has_room(process())
 
 
@@ -93,14 +93,14 @@ def test_a_place_that_was_just_given_back_is_taken_without_the_cache(monkeypatch
     monkeypatch.setattr(supplies, "LINGER_S", 5.0)
     supply = process()
     assert has_room(supply)
-    with patch.object(supplies, "locked", side_effect=AssertionError):
+    with patch.object(supplies, "hold_cache_lock", side_effect=AssertionError):
         assert has_room(supply)
     assert not has_room(process())
 
 
 def test_the_thread_ends_with_the_last_lease() -> None:
     before = set(threading.enumerate())
-    with process().held(ALICE):
+    with process().hold_slot(ALICE):
         (thread,) = [one for one in set(threading.enumerate()) - before if one.name == "supply-lease"]
     thread.join(10)
     assert not thread.is_alive()
@@ -108,8 +108,8 @@ def test_the_thread_ends_with_the_last_lease() -> None:
 
 async def test_the_loop_runs_while_a_take_waits_and_a_cancelled_take_holds_nothing() -> None:
     supply = process()
-    with locked(supply.setting):
-        taking = asyncio.create_task(supply.atake(ALICE))
+    with hold_cache_lock(supply.setting):
+        taking = asyncio.create_task(supply.aacquire(ALICE))
         await asyncio.sleep(0)
         taking.cancel()
     await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
@@ -121,7 +121,7 @@ def test_processes_spend_from_one_bucket() -> None:
     now = [100.0]
     first, second = (SharedBuckets("test", 0.5, 2, lambda: now[0]) for _ in range(2))
     assert [first.spend("a"), second.spend("a"), first.spend("a"), second.spend("b")] == [0.0, 0.0, 2.0, 0.0]
-    assert (second.spend("a", needs=1), second.left("a")) == (None, -1)
+    assert (second.spend("a", needs=1), second.estimate_remaining("a")) == (None, -1)
     now[0] += 4
     assert second.spend("a", needs=1) == 0.0
 

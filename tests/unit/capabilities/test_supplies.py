@@ -10,9 +10,9 @@ from capabilities.rules.supplies import Holder, Holdings
 
 
 def fill(holdings: Holdings, holder: Holder, total: int) -> int:
-    while holdings.has_room(holder, total):
+    while holdings.has_capacity(holder, total):
         holdings.add(holder)
-    return holdings.of(holder)
+    return holdings.count_held(holder)
 
 
 def test_each_gets_half_of_what_the_others_leave() -> None:
@@ -34,7 +34,7 @@ def test_all_together_never_hold_more_than_there_is(seed: int) -> None:
         holder = tuple(chance.randrange(3) for _ in range(chance.randint(0, 3)))
         if held and chance.random() < 0.3:
             holdings.add(held.pop(chance.randrange(len(held))), -1)
-        elif holdings.has_room(holder, total):
+        elif holdings.has_capacity(holder, total):
             holdings.add(holder)
             held.append(holder)
-        assert holdings.of(()) == len(held) <= total
+        assert holdings.count_held(()) == len(held) <= total

@@ -40,13 +40,13 @@ def spelled(at: datetime) -> list[str]:
 def test_a_moment_is_the_same_in_every_spelling_and_by_every_way_in(at: datetime) -> None:
     wanted = at.replace(microsecond=0)
     for text in spelled(at):
-        assert times.point("When", text, NOW) == wanted
+        assert times.parse_time_or_span("When", text, NOW) == wanted
         assert from_params({"since": text}, NOW).since == wanted
         assert TimeField().clean(text) == wanted
         for before in (parse_datetime(text), _iso(text)):
             assert before in (None, wanted)
     day = at.date().isoformat()
-    assert times.point("When", day, NOW) == datetime.fromisoformat(day).replace(tzinfo=UTC)
+    assert times.parse_time_or_span("When", day, NOW) == datetime.fromisoformat(day).replace(tzinfo=UTC)
     if wanted > datetime.now(UTC):
         assert _expires_ns(None, spelled(at)[0]) == int(wanted.timestamp()) * 10**9
 
@@ -65,9 +65,9 @@ def test_a_span_is_as_long_wherever_it_is_written(parts: dict[str, int]) -> None
     exactly = sum(number * times.UNITS_NS[unit] for unit, number in parts.items())
     assert duration_ns(text) == exactly
     span = exactly / 10**9
-    assert times.seconds(text) == span == Seconds().convert(text, None, None)
-    assert times.point("When", text, NOW) == NOW - timedelta(seconds=span)
-    assert times.point("When", text, NOW, ahead=True) == NOW + timedelta(seconds=span)
+    assert times.parse_span_seconds(text) == span == Seconds().convert(text, None, None)
+    assert times.parse_time_or_span("When", text, NOW) == NOW - timedelta(seconds=span)
+    assert times.parse_time_or_span("When", text, NOW, ahead=True) == NOW + timedelta(seconds=span)
     runtime = next(kind for kind in KINDS if kind.field == "running_time_s")
     assert 0 <= (runtime.read(text) or 0) - span < 1
 
@@ -75,14 +75,14 @@ def test_a_span_is_as_long_wherever_it_is_written(parts: dict[str, int]) -> None
 @seed(20261220)
 @given(st.text(st.sampled_from("0123456789-+:.TZ smhdw"), max_size=24))
 def test_whatever_is_none_is_refused_everywhere(text: str) -> None:
-    span, moment = times.seconds(text), times.moment(text)
+    span, moment = times.parse_span_seconds(text), times.parse_timestamp(text)
     assert span is None or moment is None
     if span is None:
         with pytest.raises(UnitFault):
             duration_ns(text)
     if span is None and moment is None:
         with pytest.raises(Refusal) as refused:
-            times.point("When", text, NOW)
+            times.parse_time_or_span("When", text, NOW)
         assert refused.value.reasons[0].path == "When"
         if text:
             with pytest.raises(forms.ValidationError):

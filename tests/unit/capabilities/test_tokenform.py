@@ -9,8 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.key.rules.did import did_of
-from capabilities.token.rules.tokens import Token, TokenFault, TokenList, issue, revoke, verify
+from capabilities.key.rules.did import encode_did_key
+from capabilities.token.rules.tokens import (
+    Token,
+    TokenError,
+    TokenList,
+    issue_revocation,
+    issue_token,
+    verify_token,
+)
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, chain, token
 
 JSON_VALUES: st.SearchStrategy[Any] = (
@@ -44,9 +51,9 @@ def test_null_and_empty_capabilities_differ() -> None:
     assert b'"cap":null' in null.signed_bytes()
     assert empty != null
     assert empty.capabilities == null.capabilities == ()
-    verify(empty, now_ns=NOW)
-    with pytest.raises(TokenFault, match="signature"):
-        verify(null, now_ns=NOW)
+    verify_token(empty, now_ns=NOW)
+    with pytest.raises(TokenError, match="signature"):
+        verify_token(null, now_ns=NOW)
 
 
 def test_round_trip_of_a_chain() -> None:
@@ -54,8 +61,8 @@ def test_round_trip_of_a_chain() -> None:
     again = Token.parse(json.loads(leaf.text()))
     assert again == leaf
     assert again.digest == leaf.digest
-    assert len(list(again.links())) == 3
-    verify(again, now_ns=NOW)
+    assert len(list(again.iter_chain())) == 3
+    verify_token(again, now_ns=NOW)
 
 
 def test_token_lists() -> None:
@@ -75,13 +82,13 @@ def test_token_lists() -> None:
     "blob", [b"", b"[]", b"x", b'{"tok":{}}', b'{"tok":1}', b'{"tok":[1]}', b'{"tok":[{}]}']
 )
 def test_lists_that_are_none(blob: bytes) -> None:
-    with pytest.raises(TokenFault) as caught:
+    with pytest.raises(TokenError) as caught:
         TokenList.parse(blob)
     assert caught.value.code == "bad_token"
 
 
 def test_the_list_is_bounded() -> None:
-    with pytest.raises(TokenFault) as caught:
+    with pytest.raises(TokenError) as caught:
         TokenList.parse(b'{"tok":[]}' + b" " * 16_384)
     assert caught.value.code == "blob_too_big"
     TokenList.parse(b'{"tok":[]}' + b" " * (16_384 - 10))
@@ -90,7 +97,7 @@ def test_the_list_is_bounded() -> None:
 def test_salvage_keeps_the_good() -> None:
     good = token("org", "unit", "/dms")
     blob = f'{{"tok":[{good.text()},{{"ucan":{{}}}},7]}}'.encode()
-    kept, faults = TokenList.salvage(blob)
+    kept, faults = TokenList.parse_leniently(blob)
     assert kept == TokenList((good,))
     assert [fault.code for fault in faults] == ["bad_token", "bad_token"]
 
@@ -132,7 +139,7 @@ def test_salvage_keeps_the_good() -> None:
 def test_what_is_refused_at_parse(member: str, value: object) -> None:
     document = token("org", "unit", "/dms").document()
     document["dms"][member] = value
-    with pytest.raises(TokenFault) as caught:
+    with pytest.raises(TokenError) as caught:
         Token.parse(document)
     assert caught.value.code == "bad_token"
     assert caught.value.detail
@@ -143,11 +150,11 @@ def test_chains_are_bounded() -> None:
     for _ in range(31):
         leaf = token("org", "unit", "/dms", chain=leaf)
     assert Token.parse(leaf.document()) == leaf
-    with pytest.raises(TokenFault, match="too long"):
+    with pytest.raises(TokenError, match="too long"):
         Token.parse(token("org", "unit", "/dms", chain=leaf).document())
     for links in (100, 1000):
         bomb = b'{"tok":[' + b'{"dms":{"chain":' * links + b"{}" + b"}}" * links + b"]}"
-        with pytest.raises(TokenFault):
+        with pytest.raises(TokenError):
             TokenList.parse(bomb, max_bytes=1 << 20)
 
 
@@ -166,7 +173,7 @@ def test_chains_are_bounded() -> None:
 def test_random_documents_never_crash(document: Any) -> None:
     try:
         Token.parse({"dms": document})
-    except TokenFault as fault:
+    except TokenError as fault:
         assert fault.code == "bad_token"
 
 
@@ -189,20 +196,20 @@ def test_issue_refuses_what_parse_would() -> None:
         "capabilities": ["/"],
         "expires_ns": LATER,
     }
-    assert issue(KEYS["org"], **good).issuer == did_of(KEYS["org"].public)
+    assert issue_token(KEYS["org"], **good).issuer == encode_did_key(KEYS["org"].public)
     for change in bad:
-        with pytest.raises(TokenFault) as caught:
-            issue(KEYS["org"], **(good | change))
+        with pytest.raises(TokenError) as caught:
+            issue_token(KEYS["org"], **(good | change))
         assert caught.value.code == "bad_token"
 
 
 def test_only_the_issuer_revokes() -> None:
     given_away = token("org", "unit", "/dms", audience="node", depth=3)
-    revocation = revoke(KEYS["org"], given_away)
+    revocation = issue_revocation(KEYS["org"], given_away)
     assert (revocation.action, revocation.key) == ("revoke", given_away.key)
     assert revocation.expires_ns == given_away.expires_ns
     assert revocation.capabilities == given_away.capabilities
-    verify(revocation, now_ns=NOW)
-    with pytest.raises(TokenFault) as caught:
-        revoke(KEYS["eve"], given_away)
+    verify_token(revocation, now_ns=NOW)
+    with pytest.raises(TokenError) as caught:
+        issue_revocation(KEYS["eve"], given_away)
     assert caught.value.code == "not_authorized"

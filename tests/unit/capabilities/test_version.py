@@ -6,14 +6,14 @@ import pytest
 from click.testing import CliRunner
 from django.conf import settings
 
-from capabilities.rules.version import RELEASE, reaches, version
+from capabilities.rules.version import RELEASE, get_release_version, is_version_at_least
 from dmsweb.cli.main import cli
 from dmsweb.home import Home
 from dmsweb.launch import control
 
 
 def test_the_version_is_said_alike_everywhere(tmp_path):
-    assert version() == RELEASE
+    assert get_release_version() == RELEASE
     assert settings.SPECTACULAR_SETTINGS["VERSION"] == RELEASE
     assert control.status(Home(tmp_path))["version"] == RELEASE
     assert CliRunner().invoke(cli, ["--version"]).output == f"{RELEASE}\n"
@@ -32,4 +32,4 @@ def test_the_version_is_said_alike_everywhere(tmp_path):
     ],
 )
 def test_a_site_whose_version_says_nothing_counts_as_old(told, wanted, enough):
-    assert reaches(told, wanted) is enough
+    assert is_version_at_least(told, wanted) is enough

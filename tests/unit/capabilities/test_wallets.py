@@ -10,7 +10,12 @@ from cryptography.hazmat.primitives.asymmetric.utils import (
 )
 
 from capabilities.key.rules.keys import KeyType, PrivateKey, PublicKey, Signer
-from capabilities.key.rules.wallet_signatures import ORDER, compressed, ethereum_address, keccak256
+from capabilities.key.rules.wallet_signatures import (
+    ORDER,
+    compress_point,
+    compute_ethereum_address,
+    keccak256,
+)
 from tests.unit.capabilities.people import Wallet
 
 
@@ -45,8 +50,8 @@ def test_ethereum_as_others_sign() -> None:
     wallet = ec.derive_private_key(
         0x4C0883A69102937D6231471B5DBB6204FE5129617082792AE468D01A3F362318, ec.SECP256K1()
     )
-    key = PublicKey(KeyType.Eth, compressed(wallet.public_key()))
-    assert ethereum_address(key.raw) == "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
+    key = PublicKey(KeyType.Eth, compress_point(wallet.public_key()))
+    assert compute_ethereum_address(key.raw) == "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
     r = 0xB91467E570A6466AA9E9876CBCD013BABA02900B8979D43FE208A4A4F339F5FD
     s = 0x6007E74CD82E037B800186422FC2DA167C747EF045E5D18A5F5D4300F8E1A029
     assert key.verify(b"Some data", encode_dss_signature(r, s))

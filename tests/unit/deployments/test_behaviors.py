@@ -10,7 +10,7 @@ import pytest
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments import behaviors, outside
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
@@ -40,7 +40,7 @@ class Site:
 def site() -> Site:
     node = world.make_node()
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Site(node, *people)
@@ -126,13 +126,13 @@ def test_shutdown_works_before_anything_runs_and_is_refused_at_the_end(site: Sit
 def test_an_invalid_ensemble_names_each_error_and_an_open_placeholder(site: Site) -> None:
     with pytest.raises(Refusal) as refused:
         site.ask(site.alice, "new", Ensemble="allocations:\n  a:\n    typ: task\n")
-    document = refused.value.problem()
+    document = refused.value.to_problem()
     assert document["status"] == 422
     assert all(error["message"].startswith("line ") for error in document["errors"])
     assert "allocations.a.type" in {error["path"] for error in document["errors"]}
     with pytest.raises(Refusal) as open_mark:
         site.ask(site.alice, "new", Ensemble=world.ensemble({"a": world.allocation(dns_name="${env:HOME}")}))
-    assert "placeholder" in str(open_mark.value.problem()).lower()
+    assert "placeholder" in str(open_mark.value.to_problem()).lower()
 
 
 def test_an_unknown_allocation_is_answered_with_the_known_ones(site: Site) -> None:

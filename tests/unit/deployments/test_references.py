@@ -169,7 +169,7 @@ def test_later_run_ignores_a_new_namesake(scene, kind, store, run, newcomer):
 def test_ambiguous_name_is_refused_with_the_choices(scene, kind):
     kind.add(scene, scene.bob)
     kind.add(scene, scene.root)
-    message = scene.refusal("new", Ensemble=make_job(kind)).told
+    message = scene.refusal("new", Ensemble=make_job(kind)).detail_with_hint
     assert f"bob/{NAME}" in message and f"root/{NAME}" in message
 
 

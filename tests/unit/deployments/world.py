@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities import selectors
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.given import read_given
@@ -29,10 +29,12 @@ COUNTER = itertools.count(1)
 def make_node(key: PrivateKey | None = None, **offer: int) -> Node:
     """Return an onboarded node (2 cores, 8 GiB, 50 GiB unless told otherwise) with both executors."""
     key = key or PrivateKey.generate()
-    custody.keep(key)
-    selectors.forget()
+    custody.cache_node_key(key)
+    selectors.clear_context_cache()
     number = next(COUNTER)
-    identity = Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.NODE, name=f"box{number}")
+    identity = Identity.objects.create(
+        did=encode_did_key(key.public), kind=Identity.Kind.NODE, name=f"box{number}"
+    )
     node = Node.objects.create(
         identity=identity,
         name=f"box{number}",
@@ -49,7 +51,7 @@ def make_node(key: PrivateKey | None = None, **offer: int) -> Node:
 def make_owner(name: str = "alice") -> Identity:
     """Return a user's identity."""
     key = PrivateKey.generate()
-    return Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.USER, name=name)
+    return Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.USER, name=name)
 
 
 def allocation(kind: str = "task", **changes: Any) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from django.utils import timezone
 from capabilities.audit import recorder
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_create
@@ -53,7 +53,7 @@ class People:
 
     def identity(self, name: str) -> Identity:
         """The person's identity."""
-        return identity_for_user(getattr(self, name))
+        return ensure_user_identity(getattr(self, name))
 
     def deploy(self, name: str = "bob", **changes: object) -> Deployment:
         """A deployment of the person with one task."""
@@ -79,7 +79,7 @@ def _no_command_line_before() -> Iterator[None]:
             # Setting up Django has bound it to the output that was captured for this test, which is closed now.
             handler.stream = sys.stderr
     logging.getLogger("node.pages.live").setLevel(logging.NOTSET)
-    recorder._at_work.set(None)
+    recorder._active_recorder.set(None)
 
 
 @pytest.fixture

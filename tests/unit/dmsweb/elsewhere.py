@@ -7,7 +7,7 @@ from typing import Any
 
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.models import Bid, BidRequest, Deployment, Part
@@ -20,14 +20,14 @@ COST = {"price": 0.0, "rtt": 0.25, "load": 0.5, "speed": 0.0, "promises": 0.0, "
 
 def site_known(name: str = "lab") -> Peer:
     """A site that is known here."""
-    did = did_of(PrivateKey.generate().public)
+    did = encode_did_key(PrivateKey.generate().public)
     return Peer.objects.create(did=did, name=name, via=Peer.Via.JOINED, rtt_ms=9.5)
 
 
 def node_of(peer: Peer, name: str = "rack-7") -> Node:
     """A node of another site."""
     key = PrivateKey.generate()
-    identity = Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.PEER, name=name)
+    identity = Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.PEER, name=name)
     return Node.known.create(
         identity=identity, name=name, peer_id=f"peer-{name}", cid=f"cid-{name}", public_key=b"", site=peer.did
     )

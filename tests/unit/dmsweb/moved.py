@@ -8,7 +8,7 @@ from typing import Any
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation, AllocationSample, Deployment

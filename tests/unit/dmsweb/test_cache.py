@@ -11,7 +11,7 @@ import pytest
 import redis
 from django.core.cache import caches
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from tests.support.require import ROOT
 from tests.support.services import redis_server, wait_for
 from tests.unit.dmsweb.conftest import PASSWORD

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.numbers import FORMERLY, Numbers
+from capabilities.config.numbers import FORMER_VARIABLES, Numbers
 from node.actors.invocation import invoke
 from tests.unit.node.doorway import House, house
 
@@ -37,7 +37,7 @@ def test_the_limit_of_one_owner_is_one_preference_under_both_names(here: House, 
     assert call(here, path, Preferences={other: None})["Preferences"] == {}
 
 
-@pytest.mark.parametrize(("present", "former"), FORMERLY.items())
+@pytest.mark.parametrize(("present", "former"), FORMER_VARIABLES.items())
 def test_a_setting_is_read_under_both_names_and_the_present_one_wins(present: str, former: str) -> None:
     name = present.removeprefix("DMS_").lower()
     assert getattr(Numbers.from_environment({former: "37"}), name) == 37

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from bench.crowd import add
 from bench.list import ASKED, places_of
-from capabilities.paging import KeyPaginator, rows_of
+from capabilities.paging import KeyPaginator, load_page_rows
 from deployments.models import Deployment, DeploymentEvent
 from deployments.selectors import (
     allocations_visible_to,
@@ -61,7 +61,7 @@ def test_pages_are_the_rows_in_their_order(crowd):
     rows = (
         Deployment.objects.filter(status="Completed").select_related("owner").order_by("-owner__name", "name")
     )
-    assert rows_of(rows, 10, 25) == list(rows[10:25])
+    assert load_page_rows(rows, 10, 25) == list(rows[10:25])
     pages = KeyPaginator(rows, 25)
     assert [row for number in pages.page_range for row in pages.page(number)] == list(rows)
     with CaptureQueriesContext(connection) as queries:

@@ -128,7 +128,7 @@ def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, se
 def test_an_address_that_cannot_be_read_is_not_quoted(tmp_path: Path) -> None:
     with pytest.raises(Refusal) as caught:
         broker_check("redis://:S3cr3t/more@10.0.0.5:6379", lambda text: None)
-    assert "S3cr3t" not in str(caught.value.problem())
+    assert "S3cr3t" not in str(caught.value.to_problem())
     assert "%2F" in caught.value.hint
     environment = os.environ | {
         "DMS_HOME": str(tmp_path),

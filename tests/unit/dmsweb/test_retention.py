@@ -16,9 +16,18 @@ from django.db import connection, models
 from django.utils import timezone
 
 from capabilities import retention
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, Token
-from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept, rules, sweep
-from capabilities.rules.numbers import NUMBERS
+from capabilities.retention import (
+    CascadeRule,
+    CustomSweepRule,
+    KeepForeverRule,
+    MaxAgeRule,
+    MaxCountRule,
+    RetentionRule,
+    apply_retention_rules,
+    iter_retention_rules,
+)
 from capabilities.rules.times import NS
 from deployments.lifecycle.allocation.services.samples import is_kept
 from deployments.models import (
@@ -47,8 +56,8 @@ def all_models() -> list[type[models.Model]]:
     return list(apps.get_models())
 
 
-def of(model: str) -> list[Rule]:
-    return [rule for rule in rules() if rule.model == model]
+def of(model: str) -> list[RetentionRule]:
+    return [rule for rule in iter_retention_rules() if rule.model == model]
 
 
 @pytest.mark.parametrize("model", [model._meta.label for model in all_models()])
@@ -60,9 +69,9 @@ def test_every_table_has_a_rule(model: str) -> None:
 
 def test_no_rule_speaks_of_a_table_that_is_not_there() -> None:
     known = {model._meta.label for model in all_models()}
-    assert {rule.model for rule in rules()} <= known
-    for rule in rules():
-        if isinstance(rule, Follows):
+    assert {rule.model for rule in iter_retention_rules()} <= known
+    for rule in iter_retention_rules():
+        if isinstance(rule, CascadeRule):
             parents = {
                 field.related_model._meta.label
                 for field in apps.get_model(rule.model)._meta.get_fields()
@@ -77,7 +86,9 @@ def test_no_rule_speaks_of_a_table_that_is_not_there() -> None:
 def test_the_docs_tell_every_rule() -> None:
     text = DOCS.read_text()
     missing = [
-        rule.model for rule in rules() if not isinstance(rule, Stays) and f"`{rule.model}`" not in text
+        rule.model
+        for rule in iter_retention_rules()
+        if not isinstance(rule, KeepForeverRule) and f"`{rule.model}`" not in text
     ]
     assert not missing
 
@@ -90,9 +101,9 @@ def test_one_that_fails_stops_no_other(
 
     node = world.make_node()
     NodeEvent.objects.create(node=node, kind="x", text="x", at=START)
-    mine = [Swept(model="node.Node", why="", by=broken), *of("node.NodeEvent")]
-    monkeypatch.setattr(retention, "rules", lambda: iter(mine))
-    assert sweep(timezone.now()) == {"node.NodeEvent": 1}
+    mine = [CustomSweepRule(model="node.Node", why="", by=broken), *of("node.NodeEvent")]
+    monkeypatch.setattr(retention, "iter_retention_rules", lambda: iter(mine))
+    assert apply_retention_rules(timezone.now()) == {"node.NodeEvent": 1}
     assert "the disk is full" in caplog.text
 
 
@@ -102,13 +113,13 @@ def test_of_each_parent_the_newest_stay(monkeypatch: pytest.MonkeyPatch) -> None
     for count, node in ((12, one), (4, two)):
         for number in range(count):
             NodeEvent.objects.create(node=node, kind="x", text=str(number))
-    rule = Newest(model="node.NodeEvent", why="", per="node", most=5)
+    rule = MaxCountRule(model="node.NodeEvent", why="", per="node", most=5)
     assert rule.sweep(START) == 7
     assert [event.text for event in one.events.order_by("pk")] == ["7", "8", "9", "10", "11"]
     assert two.events.count() == 4
-    assert Newest(model="node.NodeEvent", why="", most=2).sweep(START) == 7
+    assert MaxCountRule(model="node.NodeEvent", why="", most=2).sweep(START) == 7
     assert NodeEvent.objects.count() == 2
-    assert Newest(model="node.NodeEvent", why="", most=2).sweep(START) == 0
+    assert MaxCountRule(model="node.NodeEvent", why="", most=2).sweep(START) == 0
 
 
 def test_what_has_ended_long_ago_is_deleted_and_its_tombstone_stays(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,7 +134,7 @@ def test_what_has_ended_long_ago_is_deleted_and_its_tombstone_stays(monkeypatch:
     Deployment.objects.filter(pk=young.pk).update(status=states.COMPLETED, completed_at=now)
     Deployment.objects.filter(pk=running.pk).update(status=states.RUNNING, created_at=long_ago)
     begun = Allocation.objects.filter(deployment=old).count()
-    assert sweep(now) == {"deployments.Deployment": 1}
+    assert apply_retention_rules(now) == {"deployments.Deployment": 1}
     take_away(lambda key: None)
     assert set(Deployment.objects.values_list("pk", flat=True)) == {young.pk, running.pk}
     assert AllocationTombstone.objects.count() == begun
@@ -225,19 +236,21 @@ def test_thirty_days_of_a_busy_site_stay_bounded(monkeypatch: pytest.MonkeyPatch
     # With limits of some days, so that thirty of them are long.
     few = {"capabilities.AuditEntry": 2_000, "node.NodeEvent": 500, "deployments.ExecSession": 1_000}
     short = [
-        Newest(model=rule.model, why=rule.why, per=rule.per, only=rule.only, most=few[rule.model])
-        if isinstance(rule, Newest) and rule.model in few
-        else Aged(model=rule.model, why=rule.why, moment=rule.moment, only=rule.only, kept_s=5 * 86_400.0)
-        if isinstance(rule, Aged) and rule.model == "capabilities.Token"
+        MaxCountRule(model=rule.model, why=rule.why, per=rule.per, only=rule.only, most=few[rule.model])
+        if isinstance(rule, MaxCountRule) and rule.model in few
+        else MaxAgeRule(
+            model=rule.model, why=rule.why, moment=rule.moment, only=rule.only, kept_s=5 * 86_400.0
+        )
+        if isinstance(rule, MaxAgeRule) and rule.model == "capabilities.Token"
         else rule
-        for rule in rules()
+        for rule in iter_retention_rules()
     ]
-    monkeypatch.setattr(retention, "rules", lambda: iter(short))
+    monkeypatch.setattr(retention, "iter_retention_rules", lambda: iter(short))
     site = Busy()
     pages: list[int] = []
     for day in range(30):
         site.day(START + timedelta(days=day))
-        sweep(START + timedelta(days=day + 1))
+        apply_retention_rules(START + timedelta(days=day + 1))
         pages.append(page_count())
     left = Counter({model._meta.label: model._default_manager.count() for model in all_models()})
     day_s = 86_400.0

@@ -17,7 +17,7 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from deployments.access.open.visits import address_of
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
@@ -233,7 +233,7 @@ def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[
 
 @pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bool) -> None:
-    provider = identity_for_peer(Sender().did)
+    provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)
     Volume.objects.update(node=there, stored_as=name_with_key(NAME, "0" * 16))
     Allocation.objects.update(node=there)

@@ -9,12 +9,12 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack
 from deployments.access.logs.text import Piece
 from deployments.models import Allocation, AllocationSample, Deployment, ExecSession, Job
@@ -62,7 +62,7 @@ def bytes_of(index: int) -> bytes:
 
 def provided(people) -> tuple[Identity, Allocation]:
     """An allocation that runs here for another site, in its round 2."""
-    orchestrator = identity_for_peer(did_of(PrivateKey.generate().public))
+    orchestrator = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
     row = running(people)
     Deployment.objects.filter(pk=row.deployment_id).update(owner=orchestrator, site=orchestrator.did)
     Allocation.objects.filter(pk=row.pk).update(owner=orchestrator)
@@ -87,7 +87,7 @@ async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch)
     def check():
         monkeypatch.setattr(OUTSIDE, "logs", Log(1))
         who, row = provided(people)
-        other = identity_for_peer(did_of(PrivateKey.generate().public))
+        other = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
         for what in ("logs", "restart", "shutdown", "exec"):
             refusal = refused(other, row, what)
             assert (refusal.status, refusal.code) == (403, "not_authorized"), what

@@ -13,10 +13,10 @@ from pydantic import Field
 
 from capabilities import selectors
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.services import root_add
+from capabilities.services import add_root_anchor
 from capabilities.token.rules import tokens
 from dmsweb.accounts.services import user_create
 from dmsweb.setup.steps import node_ensure
@@ -104,8 +104,8 @@ def house() -> Iterator[House]:
             yield House(node, key, root, person)
     finally:
         actor.stop()
-        custody.forget()
-        selectors.forget()
+        custody.clear_key_cache()
+        selectors.clear_context_cache()
 
 
 def _rows(key: PrivateKey) -> tuple[Node, Identity, Identity]:
@@ -123,11 +123,11 @@ class Sender:
     @property
     def did(self) -> str:
         """The sender's DID."""
-        return did_of(self.key.public)
+        return encode_did_key(self.key.public)
 
     def trusted(self) -> Sender:
         """Make the sender a root of the node."""
-        root_add(self.did)
+        add_root_anchor(self.did)
         return self
 
     def token(
@@ -135,7 +135,7 @@ class Sender:
     ) -> bytes:
         """Return an encoded list with one token from `issuer`."""
         more.setdefault("expires_ns", time.time_ns() + DAY_NS)
-        token = tokens.issue(
+        token = tokens.issue_token(
             issuer, action=action, subject=self.did, capabilities=(path,), audience=audience, **more
         )
         return tokens.TokenList((token,)).encode()

@@ -11,7 +11,7 @@ from typing import Any
 
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of, key_of
+from capabilities.key.rules.did import decode_did_key, encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from node.models import NetworkHost, Peer
 from node.outside import OUTSIDE
@@ -34,7 +34,7 @@ class HostSeen:
 
 def did_number(number: int) -> str:
     """Return a real DID, always the same for a number."""
-    return did_of(PrivateKey(KeyType.Ed25519, hashlib.sha256(b"site %d" % number).digest()).public)
+    return encode_did_key(PrivateKey(KeyType.Ed25519, hashlib.sha256(b"site %d" % number).digest()).public)
 
 
 def sites_make(count: int) -> list[Peer]:
@@ -59,9 +59,9 @@ def sites_make(count: int) -> list[Peer]:
 def seen_of(peers: list[Peer]) -> HostSeen:
     """Return a host that sees `peers`: every eleventh is banned, every thirteenth reached through the first."""
     live, members, scores = {}, {}, {}
-    first = key_of(peers[0].did).peer_id()
+    first = decode_did_key(peers[0].did).peer_id()
     for n, peer in enumerate(peers):
-        one, state, banned = key_of(peer.did).peer_id(), STATES[n % 10], n % 11 == 10
+        one, state, banned = decode_did_key(peer.did).peer_id(), STATES[n % 10], n % 11 == 10
         evidence = {"alive": "it answered a probe", "suspected": "no answer to our probe"}.get(state, "")
         members[one] = {"state": state, "since_s": 60.0 + n, "evidence": evidence, "rtt_ms": 1.0}
         if state == "alive":

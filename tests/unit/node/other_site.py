@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
@@ -35,7 +35,7 @@ class Other:
 
     @property
     def did(self) -> str:
-        return did_of(self.key.public)
+        return encode_did_key(self.key.public)
 
     @property
     def actor(self) -> Handle:
@@ -50,7 +50,7 @@ class Other:
 
     def token(self, subject: str, *paths: str, action: str = "delegate", **more: Any) -> tokens.Token:
         more.setdefault("expires_ns", time.time_ns() + 3600 * NS)
-        return tokens.issue(self.key, action=action, subject=subject, capabilities=paths, **more)
+        return tokens.issue_token(self.key, action=action, subject=subject, capabilities=paths, **more)
 
     def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
         if self.failures:
@@ -62,7 +62,7 @@ class Other:
             found.check_expiry(self.now_ns())
             payload = self.answer(found)
         except Refusal as refusal:
-            payload = refusal.problem()
+            payload = refusal.to_problem()
         reply = found.reply(payload, nonce=time.time_ns(), source=self.actor).sign(self.key)
         return b"[" + reply.to_json() + b"]" if verb == "broadcast" else reply.to_json()
 

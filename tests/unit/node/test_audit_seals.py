@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 
 from capabilities import retention
 from capabilities.audit import services as seals
-from capabilities.audit.rules import chain_faults, digest, pack, unpack
-from capabilities.audit.selectors import entries
+from capabilities.audit.rules import check_seal_chain, compute_seal_digest, pack_leaves, unpack_leaves
+from capabilities.audit.selectors import iter_audit_entries
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, AuditSeal
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import audit
+from capabilities.services import record_audit_entry
 from tests.unit.node.doorway import House, house
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -35,7 +35,7 @@ def write(count: int, path: str = "/test/change") -> list[int]:
     before = set(AuditEntry.objects.values_list("pk", flat=True))
     for number in range(count):
         request = {"number": number, "text": "ü" * number, "half": 0.5}
-        audit(actor="did:key:z1", path=path, outcome="allowed", source="rest", request=request)
+        record_audit_entry(actor="did:key:z1", path=path, outcome="allowed", source="rest", request=request)
     return sorted(set(AuditEntry.objects.values_list("pk", flat=True)) - before)
 
 
@@ -44,31 +44,31 @@ def sealed(*counts: int) -> list[list[int]]:
     made = []
     for count in counts:
         made.append(write(count))
-        assert seals.seal_next() == count
+        assert seals.seal_pending_entries() == count
     return made
 
 
 def test_what_is_written_is_sealed_once_and_verifies(here: House) -> None:
-    assert seals.verify().faults == ()
+    assert seals.verify_audit_log().faults == ()
     sealed(3, 1)
-    assert seals.seal_next() == 0
+    assert seals.seal_pending_entries() == 0
     late = write(2)
-    verdict = seals.verify()
+    verdict = seals.verify_audit_log()
     assert (verdict.seals, verdict.entries, verdict.unsealed, verdict.gone) == (2, 4, 2, 0)
     assert verdict.head == AuditSeal.objects.get(number=2).digest
     # An entry whose transaction commits late has a smaller id than sealed ones; a later seal takes it.
     AuditEntry.objects.filter(pk=late[1]).update(seal=None)
-    assert seals.seal_next() == 2
-    assert seals.verify().faults == ()
+    assert seals.seal_pending_entries() == 2
+    assert seals.verify_audit_log().faults == ()
     assert AuditSeal.objects.get(number=3).previous == verdict.head
 
 
 def test_a_great_many_are_sealed_in_batches(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(seals, "NUMBERS", NUMBERS.__class__(audit_seal_entries=4))
     write(10)
-    assert seals.seal_next() == 10
+    assert seals.seal_pending_entries() == 10
     assert list(AuditSeal.objects.order_by("number").values_list("entries", flat=True)) == [4, 4, 2]
-    assert seals.verify().faults == ()
+    assert seals.verify_audit_log().faults == ()
 
 
 CHANGES = ("actor", "path", "outcome", "reason", "source", "remote_addr", "request", "token_chain", "at")
@@ -117,11 +117,11 @@ def test_every_single_change_is_found(here: House, what: str, batch: int, place:
         # Whoever writes the log anew cannot sign for the node.
         seal = AuditSeal.objects.get(number=number)
         row.update(reason="altered")
-        leaves = pack((one, b"0" * 16) for one, _ in unpack(bytes(seal.leaves)))
+        leaves = pack_leaves((one, b"0" * 16) for one, _ in unpack_leaves(bytes(seal.leaves)))
         AuditSeal.objects.filter(number=number).update(
-            leaves=leaves, digest=digest(number, seal.previous, leaves)
+            leaves=leaves, digest=compute_seal_digest(number, seal.previous, leaves)
         )
-    verdict = seals.verify()
+    verdict = seals.verify_audit_log()
     assert verdict.faults, what
     if what in (*CHANGES, "remove", "insert", "swap", "unseal"):
         assert {(fault.seal, fault.entry) for fault in verdict.faults} >= {(number, key)}
@@ -131,35 +131,39 @@ def test_what_has_gone_with_its_age_is_no_fault(here: House) -> None:
     old = timezone.now() - timedelta(seconds=NUMBERS.audit_kept_s) - DAY
     write(4)
     AuditEntry.objects.update(at=old)
-    seals.seal_next()
+    seals.seal_pending_entries()
     sealed(2)
-    assert retention.sweep(timezone.now())["capabilities.AuditEntry"] == 4
-    verdict = seals.verify()
+    assert retention.apply_retention_rules(timezone.now())["capabilities.AuditEntry"] == 4
+    verdict = seals.verify_audit_log()
     assert (verdict.faults, verdict.gone, verdict.entries) == ((), 4, 2)
     # The seal itself goes a month later, and the chain begins with the next one.
     AuditSeal.objects.filter(number=1).update(last_at=old - 40 * DAY)
-    retention.sweep(timezone.now())
+    retention.apply_retention_rules(timezone.now())
     assert not AuditSeal.objects.filter(number=1).exists()
     AuditSeal.objects.filter(number=2).update(last_at=old)
-    assert seals.verify().faults == ()
+    assert seals.verify_audit_log().faults == ()
     # What is young has not gone with its age.
     AuditSeal.objects.filter(number=2).update(last_at=timezone.now())
-    assert "missing" in seals.verify().faults[0].what
+    assert "missing" in seals.verify_audit_log().faults[0].what
 
 
 def test_the_log_is_read_filtered(here: House) -> None:
     write(2, "/test/a")
     write(1, "/test/a/b")
     write(1, "/test/ab")
-    assert [item["path"] for item in entries(path="/test/a")] == ["/test/a", "/test/a", "/test/a/b"]
-    assert len(list(entries(limit=2, newest_first=True))) == 2
-    assert list(entries(outcome="refused")) == []
-    assert len(list(entries(since="2001-01-01", until="2999-01-01T00:00Z", who="did:key:z1"))) == 4
+    assert [item["path"] for item in iter_audit_entries(path="/test/a")] == [
+        "/test/a",
+        "/test/a",
+        "/test/a/b",
+    ]
+    assert len(list(iter_audit_entries(limit=2, newest_first=True))) == 2
+    assert list(iter_audit_entries(outcome="refused")) == []
+    assert len(list(iter_audit_entries(since="2001-01-01", until="2999-01-01T00:00Z", who="did:key:z1"))) == 4
     with pytest.raises(Refusal, match="neither a time nor a span"):
-        list(entries(since="soon"))
+        list(iter_audit_entries(since="soon"))
 
 
 def test_the_first_missing_seals_are_named() -> None:
-    assert [fault.what for fault in chain_faults([], expected=1)] == []
+    assert [fault.what for fault in check_seal_chain([], expected=1)] == []
     with pytest.raises(ValueError, match="incomplete"):
-        list(unpack(b"123"))
+        list(unpack_leaves(b"123"))

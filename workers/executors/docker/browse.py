@@ -21,7 +21,7 @@ from django.conf import settings
 from docker.errors import APIError, ImageNotFound
 from docker.types import Mount
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.rules.browsing import FOR_SSH
 from node.workers.locks import locked

@@ -26,7 +26,7 @@ from typing import Final
 
 import psutil
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.engine import Engine

@@ -22,7 +22,7 @@ from docker.transport import UnixHTTPAdapter
 from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
 from workers.executors.base import Availability, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import PodmanClient

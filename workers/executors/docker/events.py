@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.streams import BROKEN, json_lines, pumped

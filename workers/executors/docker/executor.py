@@ -14,8 +14,8 @@ from pathlib import Path
 
 from docker.errors import APIError, NotFound
 
-from capabilities.rules.full_disk import engine_root_note
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import record_engine_roots
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.access.subnet.rules.wire import Report
@@ -140,7 +140,7 @@ class DockerExecutor(Defaults):
             return found
         if found != self._noted:
             with suppress(APIError, ExecutorError, OSError):
-                engine_root_note(self._home, *self._engine.data_folders())
+                record_engine_roots(self._home, *self._engine.data_folders())
                 self._noted = found
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
         cannot = list(self._engine.traits.cannot)

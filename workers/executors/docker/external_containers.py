@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from docker.errors import NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors import usage
 from workers.executors.base import DOCTOR_NODE, LABEL, Cause, ExternalContainer
 from workers.executors.docker.engine import Engine

@@ -14,7 +14,7 @@ from pathlib import Path
 from django.conf import settings
 from docker.errors import APIError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.selinux import UNCONFINED

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from docker.tls import TLSConfig
 from docker.utils import kwargs_from_env
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine, unreachable
 

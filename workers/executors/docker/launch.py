@@ -12,7 +12,7 @@ from typing import cast
 import psutil
 from docker.errors import APIError, ImageNotFound, NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import DEVICES

@@ -15,7 +15,7 @@ from itertools import chain
 
 from docker.errors import NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NUMBERS_OF, SECOND_NS, Piece, notice
 from workers.executors.base import Cause, ExecutorError

@@ -23,7 +23,7 @@ from datetime import datetime
 from pathlib import Path
 from urllib.parse import quote
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.storage.secret.rules.masking import NOTHING, Covers, Replacer

@@ -19,7 +19,7 @@ from typing import Any
 import requests
 from docker.errors import DockerException, NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors import usage
 from workers.executors.base import ExecutorError, Stats
 from workers.executors.docker.engine import Engine

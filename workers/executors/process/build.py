@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.rules.confinement import violations
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.paths import rooted

@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.outside import Command, Terminal

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NUMBERS_OF, Piece, lost
 from workers.executors.base import Cause, ExecutorError

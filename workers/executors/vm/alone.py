@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.workload.machine import ALONE, UEFI
 from deployments.spec.ensemble.workload.model import Workload

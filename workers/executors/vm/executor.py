@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import cached_property
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
 from node.workers.locks import locked

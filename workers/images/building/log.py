@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from workers.executors.docker.recording import LOCK, WHOLE, Recording

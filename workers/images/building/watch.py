@@ -11,7 +11,7 @@ from typing import Final
 import requests
 from docker.errors import DockerException
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import ExecutorError
 from workers.executors.docker.engine import Engine
 

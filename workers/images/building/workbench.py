@@ -19,8 +19,8 @@ from typing import Final, cast
 import psutil
 from docker.errors import APIError, NotFound
 
-from capabilities.rules.full_disk import engine_root, free_bytes
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import find_engine_root, measure_free_bytes
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
 from deployments.spec.ensemble.workload.model import Workload
@@ -366,8 +366,8 @@ class Workbench:
             self._asked = written
             if full := self._request.too_large(written):
                 self._why = f"it does not fit: {full}"
-        root = engine_root(self._home)
-        free = free_bytes(root) if root else None
+        root = find_engine_root(self._home)
+        free = measure_free_bytes(root) if root else None
         if not self._why and free is not None and free < NUMBERS.home_min_free_bytes:
             # These words make the node delete unused images and try again.
             self._why = f"{FULL}; {FULL_HINT}"

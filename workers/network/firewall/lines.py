@@ -11,7 +11,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.rules.documents import NewContainer, NewMount

@@ -14,7 +14,7 @@ from typing import Final
 
 from docker.errors import ImageNotFound, NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.firewall.rules.egress import Proof
 from node.workers.locks import locked
 from workers.executors.base import Cause, ExecutorError

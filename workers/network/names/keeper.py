@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.names import Balancer, Layout, Naming
 from deployments.lifecycle.allocation.rules.readiness import open_ports
 from deployments.rules.ports import PortBinding

@@ -11,7 +11,7 @@ from typing import Final, Unpack
 
 from docker.errors import APIError, DockerException, ImageNotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError

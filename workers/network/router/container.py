@@ -15,7 +15,7 @@ import psutil
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL
 from workers.executors.docker.engine import Engine, unreachable, words
 from workers.executors.docker.hijack import hijacked

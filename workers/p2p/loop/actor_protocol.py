@@ -19,7 +19,7 @@ import trio
 from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.peer.id import ID
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import ROOT_INBOX
 from node.network.buckets import Buckets
@@ -127,7 +127,7 @@ class Messages:
                 self.blamed(peer_id, "size")
                 raise
             except Refusal as busy:
-                await self._told(stream, busy.problem())
+                await self._told(stream, busy.to_problem())
                 return
             if data is None:
                 await stream.close()
@@ -139,7 +139,7 @@ class Messages:
 
     def _banned(self, peer_id: str) -> dict[str, object]:
         detail = f"{peer_id} is banned here for {self.banned_s(peer_id):.0f} s more: its messages are refused"
-        return Refusal("peer_banned", detail, status=429).problem()
+        return Refusal("peer_banned", detail, status=429).to_problem()
 
     async def _told(self, stream: Any, problem: dict[str, object]) -> None:
         """End a question's stream with the problem, if there is one."""
@@ -155,13 +155,13 @@ class Messages:
             host, behavior = str(document["from"]["addr"]["host"]), str(document["be"])
         except (ValueError, KeyError, TypeError, RecursionError):
             self.blamed(peer_id, "format")
-            return Said(problem=Refusal("invalid_message", "this is not an envelope").problem())
+            return Said(problem=Refusal("invalid_message", "this is not an envelope").to_problem())
         if host != peer_id:
             detail = f"the message is from {host[:100]}, this stream is from {peer_id}"
             return Said(
                 problem=Refusal(
                     "invalid_message", detail, hint="a site sends only its own messages"
-                ).problem()
+                ).to_problem()
             )
         waiting = self._answers.get((peer_id, behavior)) or self._answers.get(("", behavior))
         if waiting is not None:

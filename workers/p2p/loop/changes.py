@@ -8,7 +8,7 @@ from collections.abc import Hashable
 
 import trio
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.connections.failures import FAULTS
 from workers.p2p.loop.connections.links import Links

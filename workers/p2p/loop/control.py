@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import Unreachable
 from workers.p2p.control import BODY_MAX_BYTES, GRACE_S, HEAD_MAX_BYTES, TUNNEL, failure, packed

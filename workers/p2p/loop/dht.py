@@ -15,7 +15,7 @@ from libp2p.custom_types import TProtocol
 from libp2p.kad_dht import common, kad_dht, peer_routing, provider_store, routing_table, value_store
 from libp2p.records.validator import NamespacedValidator
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.streams import reset_stream
 
 PREFIX = "/nunet"

@@ -37,7 +37,7 @@ from libp2p.stream_muxer.yamux import yamux as yamux_library
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.network.admission import TOPICS
 from workers.p2p.loop.broadcasts.reader import PacedPubsub
 from workers.p2p.loop.broadcasts.router import Router

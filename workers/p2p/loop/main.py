@@ -13,7 +13,7 @@ import multiaddr
 import trio
 from libp2p.tools.anyio_service import background_trio_service
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import multiaddr_check, peer_of
 from workers.p2p.loop import control

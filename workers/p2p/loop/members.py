@@ -19,8 +19,8 @@ from typing import Any
 
 import trio
 
-from capabilities.key.rules.keys import KeyFault, KeyType, PrivateKey, PublicKey
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
 from node.network.buckets import Buckets
 from node.network.claims import Claim, State
 from node.network.members import liveness
@@ -67,7 +67,7 @@ def proven(claim: Claim) -> bool:
     try:
         signature = base64.b64decode(claim.proof, validate=True)
         return PublicKey.from_peer_id(claim.id).verify(signed_bytes(claim), signature)
-    except (KeyFault, ValueError):
+    except (InvalidKeyError, ValueError):
         return False
 
 

@@ -18,7 +18,7 @@ import trio
 from libp2p.abc import INetStream
 from libp2p.peer.id import ID
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import multiaddr_check, peer_of
 from workers.p2p.control import WEB_SOCKETS

@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules import health
 from deployments.spec.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
 from deployments.spec.ensemble.model import HealthcheckSpec

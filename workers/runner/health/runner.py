@@ -19,7 +19,7 @@ from django.conf import settings
 from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules import health
 from deployments.lifecycle.allocation.services.health import Checked, checked_on, health_note, specs_of

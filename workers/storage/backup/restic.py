@@ -26,7 +26,7 @@ from typing import Any, Final, NamedTuple
 
 import psutil
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.faults import FULL, LOCKED, refusal_of
 from node.backup.rules.location import Address, Kind, Location, host_key_of

@@ -9,7 +9,7 @@ from datetime import timedelta
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, DatasetCopy
 from deployments.spec.formats.bundle import COPIES_VOLUME
 from deployments.storage.dataset.selectors import digests_mounted

@@ -13,8 +13,8 @@ from typing import Final
 from django.db.models import Q
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, DatasetVersion, ExecSession
 from deployments.outside import Command, Terminal

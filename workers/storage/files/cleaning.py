@@ -6,7 +6,7 @@ import time
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.files.services import files_in_use, files_kept
 from node.selectors import local_node
 from node.storage.rules import UPLOADS

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import httpcore
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.quantities import show_bytes
 from node.workers.locks import locked_when_free

@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from django.conf import settings
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.spec.ensemble.members.volumes import folders_needed
@@ -126,7 +126,7 @@ def _with_datasets(request: ExecutionRequest, allocation: Allocation) -> Executi
         try:
             store = store_for(allocation, file.digest)
         except Refusal as refusal:
-            raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.told}") from None
+            raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.detail_with_hint}") from None
         tree = _obtained(request, store, file.digest, source, partial(store.tree, file.digest))
         mounts.append(Mount(tree, file.path, read_only=True))
     return replace(request, mounts=tuple(mounts))
@@ -148,7 +148,7 @@ def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:
             )
         except Refusal as refusal:
             cause = Cause.STOPPED if refusal.code == "stopped" else Cause.START_FAILED
-            raise ExecutorError(cause, refusal.told) from None
+            raise ExecutorError(cause, refusal.detail_with_hint) from None
         mounts.append(Mount(place, file.path, read_only=True))
     return replace(request, mounts=(*request.mounts, *mounts)) if mounts else request
 
@@ -170,7 +170,9 @@ def _obtained(
     try:
         return obtain(store, digest, source, use, say=request.progress, stopped=request.cancelled)
     except Refusal as refusal:
-        raise ExecutorError(Cause.START_FAILED, f"its files are not available: {refusal.told}") from None
+        raise ExecutorError(
+            Cause.START_FAILED, f"its files are not available: {refusal.detail_with_hint}"
+        ) from None
 
 
 def obtain(

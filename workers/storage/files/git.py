@@ -19,7 +19,7 @@ from typing import IO, Final
 
 import httpcore
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.entries import (

@@ -19,7 +19,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.services.kept import containers_kept, held
 from deployments.models import Allocation
 from deployments.spec.formats.archives import END, Broken, Sieve, called, opened

@@ -81,7 +81,7 @@ def merge_for(
         merge(volume, store, digest, user, tell=tell, alive=alive)
     except Refusal as refusal:
         raise ExecutorError(
-            Cause.START_FAILED, f"its files cannot be put into {place}: {refusal.told}"
+            Cause.START_FAILED, f"its files cannot be put into {place}: {refusal.detail_with_hint}"
         ) from None
 
 

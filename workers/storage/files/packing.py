@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import IO
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.archives import opened
 from deployments.spec.formats.bundle import Bundle, pieces
 from deployments.spec.formats.entries import (

@@ -19,8 +19,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
-from capabilities.rules.full_disk import free_bytes
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import measure_free_bytes
 from deployments.models import Allocation
 from deployments.spec.formats.archives import (
     BUFFER_BYTES,
@@ -233,7 +233,7 @@ class Archive:
         now = time.monotonic()
         if size > BUFFER_BYTES or now - self._looked > LOOK_S:
             self._looked = now
-            free = free_bytes(self._path.parent)
+            free = measure_free_bytes(self._path.parent)
             if free is not None and free - size < NUMBERS.home_min_free_bytes:
                 self._full = "the disk of the node is full"
                 return False

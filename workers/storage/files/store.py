@@ -27,7 +27,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of

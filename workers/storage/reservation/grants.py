@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Collection
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.storage.volume.room import DiskLimit
 from node.machine.rules.quantities import show_bytes
 from workers.storage.browse.space import Grant, SpaceRequest

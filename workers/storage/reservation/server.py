@@ -13,8 +13,8 @@ from functools import partial
 
 from django.conf import settings
 
-from capabilities.connections import disconnect
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from deployments.outside import Command, Terminal
 from workers.runtime.threads import in_thread
 from workers.storage.browse.space import SpaceRequest
@@ -62,6 +62,6 @@ def _serve(listener: socket.socket, cleanup: ExitStack, grants: Grants) -> None:
                     grants.settle(request.used)
                     return
                 connection.sendall(json.dumps(grants.renew(request)).encode() + b"\n")
-                disconnect()
+                close_database_connection()
     finally:
         grants.settle()

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from django.core.cache import cache
 
-from capabilities.limits.locks import locked
+from capabilities.limits.locks import hold_cache_lock
 from node.models import Volume
 
 KEY: Final = "upload-reservations"
@@ -37,7 +37,7 @@ def load_reservations() -> dict[str, Reservation]:
 @contextmanager
 def edit_reservations() -> Iterator[dict[str, Reservation]]:
     """Yield the reservations under a lock, and store them afterwards. The block must be short."""
-    with locked(KEY):
+    with hold_cache_lock(KEY):
         reservations = load_reservations()
         yield reservations
         cache.set(KEY, reservations, CACHE_S)

@@ -10,8 +10,8 @@ from typing import Final
 from django.conf import settings
 from django.db.models import Q
 
-from capabilities.rules.full_disk import free_bytes
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import measure_free_bytes
 from deployments.models import Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.storage.volume.room import DiskLimit, list_owner_limits
@@ -89,7 +89,7 @@ class UploadTarget:
             if not usage:
                 limits += list_owner_limits(self.node, volume.owner)
             if (
-                free := free_bytes(folder_of(settings.DMS_HOME.root, volume.folder, volume.name))
+                free := measure_free_bytes(folder_of(settings.DMS_HOME.root, volume.folder, volume.name))
             ) is not None:
                 left = max(0, free - NUMBERS.home_min_free_bytes)
                 reason = f"the disk of {self.node.name} has room for {show_bytes(left)}"

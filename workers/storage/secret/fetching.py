@@ -9,9 +9,9 @@ from __future__ import annotations
 import base64
 from dataclasses import replace
 
-from capabilities.key.rules.did import key_of
-from capabilities.key.rules.keys import KeyFault
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import decode_did_key
+from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
 from deployments.remote.services.routing import naming
@@ -55,7 +55,9 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
         plain = {name: one.data for name, one in values.items()}
         workload = filled(request.workload, plain)
     except Refusal as refusal:
-        raise ExecutorError(Cause.START_FAILED, f"its secrets are not available: {refusal.told}") from None
+        raise ExecutorError(
+            Cause.START_FAILED, f"its secrets are not available: {refusal.detail_with_hint}"
+        ) from None
     key_files = copies_of(keys, plain)
     places = {place for place, _ in key_files} | {file.path for file in request.workload.files if file.secret}
     return replace(
@@ -102,10 +104,10 @@ def _from_orchestrator(allocation: Allocation) -> Values:
 def _opened(sealed: bytes) -> Values:
     try:
         return opened_values(sealed)
-    except (KeyFault, ValueError):
+    except (InvalidKeyError, ValueError):
         raise Refusal("bad_answer", "the answer is not sealed for the key of this node", status=502) from None
 
 
 def sealed_for_its_node(allocation: Allocation) -> bytes:
     """Return the secrets of an allocation, sealed for the worker node that runs it."""
-    return sealed_values(values_for(allocation), key_of(allocation.node.identity.did))
+    return sealed_values(values_for(allocation), decode_did_key(allocation.node.identity.did))

@@ -19,8 +19,8 @@ from typing import IO, Final
 
 from django.db.models import QuerySet
 
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from deployments.models import Allocation
 from node.models import StoredFile
 from node.storage.rules import DEPLOYMENTS
@@ -123,7 +123,7 @@ def fetch(row: StoredFile) -> None:
     path = path_of(row)
     if _modified_ns(_log_files(path.parent) if path.name == LOG else [path]) >= row.modified_ns:
         return
-    demand_room()
+    require_free_disk()
     if path.name == LOG:
         with objects.scratch() as file:
             if objects.fetch(row.group, row.name, file):

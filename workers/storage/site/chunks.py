@@ -16,7 +16,7 @@ from django.conf import settings
 from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, digest_of
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS

@@ -9,8 +9,8 @@ from typing import Final
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationAttempt
 from node.models import Node
@@ -76,7 +76,7 @@ def _log_copy(allocation: Allocation, attempt: int) -> bool:
     folder = folder_of(allocation) / f"{PREFIX}{attempt}"
     if (folder / COPY).exists():
         return True
-    demand_room()
+    require_free_disk()
     with objects.scratch() as file:
         file.writelines(read_stream(allocation.node, KeptLog(allocation.pk, attempt)))
         if not file.tell():

@@ -19,8 +19,8 @@ from django.db import IntegrityError, transaction
 from django.db.models import ProtectedError, QuerySet
 from django.utils import timezone
 
-from capabilities.rules.full_disk import demand_room
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationAttempt, DatasetVersion
 from deployments.storage.dataset.services import TEND as TEND_DATASETS
@@ -147,7 +147,7 @@ def _leave(former: SiteStorage) -> None:
     try:
         while still_former.exists() and (some := _next(rows)):
             tell(f"files of {former.address[:150]}: {max(0, total - left):,} of {total:,}")
-            demand_room()
+            require_free_disk()
             (_copy if current_storage() else _bring_home)(some)
             left -= len(some)
         if not still_former.exists():

@@ -21,7 +21,7 @@ from django.db import IntegrityError, transaction
 from django.db.models import Q
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import key_of
 from node.storage.selectors import current_storage, stored_files

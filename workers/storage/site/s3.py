@@ -15,7 +15,7 @@ from django.core.files.storage import Storage
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.backup.rules.location import Location
 from node.storage.rules import place_of
 

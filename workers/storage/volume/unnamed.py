@@ -42,7 +42,7 @@ class UnnamedVolumes:
                 inherit=self._inherit,
             )
         except Refusal as refusal:
-            raise ExecutorError(Cause.START_FAILED, refusal.told) from None
+            raise ExecutorError(Cause.START_FAILED, refusal.detail_with_hint) from None
         items = [{"src": name, "mount_destination": path} for path, name in names.items()]
         found = mounts(items, home=home, owner_did=did, allowances=())
         SIZES.begin(allocation, (mount for mount in found if not mount.new))

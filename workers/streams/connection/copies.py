@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.routes import Copy, Route, route_of
 from deployments.access.open.rules import SLEEPING, WAKING
 from deployments.lifecycle.sleep.selectors import progress_of

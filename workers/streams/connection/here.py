@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.outside import Unopened
 from workers.executors.base import Execution, Executor, ExecutorError

@@ -14,7 +14,7 @@ import json
 from collections import deque
 from typing import Any, Protocol
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import PIECE_BYTES
 from deployments.outside import Unopened
@@ -227,6 +227,6 @@ async def carried(carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float
     if "opened" not in document:
         await carrier.close()
         raise Unopened.of(
-            Refusal.of_problem(document.get("error"), "unreachable", "the connection was refused")
+            Refusal.from_problem(document.get("error"), "unreachable", "the connection was refused")
         )
     return CarriedTransport(carrier, protocol, int(document["opened"]["window"]))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, place_of_tail
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece, notice, skipped

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from django.db.models import F, Q
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.times import NS
 from deployments.models import Deployment, Job
 from node.storage.rules import DEPLOYMENTS

@@ -12,7 +12,7 @@ from functools import partial
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import Cursor, unpack
 from deployments.access.logs.query import PREVIOUS, LogQuery

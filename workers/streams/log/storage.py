@@ -15,8 +15,8 @@ from pathlib import Path
 
 from django.conf import settings
 
-from capabilities.connections import disconnect
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.connections import close_database_connection
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
@@ -85,7 +85,7 @@ def live(
         raise ExecutorError(Cause.GONE, "the allocation has not started yet")
     covers = covers_of(allocation)
     if query.follow:
-        disconnect()
+        close_database_connection()
     yield from covers.hide(executor.pieces(allocation.execution_id, query, stopped))
 
 

@@ -7,11 +7,11 @@ from datetime import datetime, timedelta
 
 from django.db.models import QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import scope_of
+from capabilities.services import get_api_scope
 from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, TOKEN_PREFIX, secret_digest
 from deployments.access.sharing.teams import rights_changed
 from deployments.models import Deployment, ServiceToken, WebAddress
@@ -35,7 +35,7 @@ def token_create(
         most = timedelta(seconds=NUMBERS.api_token_lifetime_max_s).days
         raise Refusal("invalid_request", f"a token lasts at most {most} days", status=422)
     ends_at = now + timedelta(seconds=for_s or NUMBERS.api_token_lifetime_s)
-    scope = scope_of(by)
+    scope = get_api_scope(by)
     if scope is not None and scope.until is not None and ends_at > scope.until:
         if for_s is not None:
             text = f"a token created with this API token must end by {scope.until:%Y-%m-%d %H:%M} UTC"

@@ -10,7 +10,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import scope_of
+from capabilities.services import get_api_scope
 from deployments.access.open.services import OPEN
 from deployments.access.sharing.checks import capability_refused
 from deployments.access.subnet.clients.rules import CLIENT
@@ -90,7 +90,7 @@ def _changed(deployment: Deployment, text: str, actor: str) -> None:
 
 
 def _end_of(person: Identity, for_s: float | None, now: datetime) -> datetime | None:
-    scope = scope_of(person)
+    scope = get_api_scope(person)
     latest = scope.until if scope else None
     if for_s is None:
         return latest

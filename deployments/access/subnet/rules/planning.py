@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 from random import Random
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.rules.names import Shares, former_names, forwards_of, names_believed
 from deployments.access.subnet.rules.parties import Memory, Party, Reports
 from deployments.access.subnet.rules.segments import segments_for

@@ -7,7 +7,7 @@ from datetime import datetime
 from itertools import combinations
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.rules.parties import Outage, Party, Reports
 from deployments.access.subnet.rules.wire import Endpoint, Relay, Way
 

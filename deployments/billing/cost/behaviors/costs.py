@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from capabilities.models import Identity, Team
-from capabilities.people.services import identity_named
+from capabilities.people.services import resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.billing.cost import selectors
@@ -133,7 +133,7 @@ def budget_set(call: Call, request: BudgetRequest) -> BudgetList:
 def _holder(name: str) -> Identity | Team:
     organisation, slash, team = name.partition("/")
     if not slash:
-        return identity_named(
+        return resolve_identity(
             name, f"give an account's name, or ORGANISATION/TEAM; {DMS} user list shows the names"
         )
     # An operator need not be a member.

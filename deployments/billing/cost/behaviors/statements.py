@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.billing.cost.messages import (
     CloseRequest,
     Figures,

@@ -14,8 +14,8 @@ from typing import Annotated, ClassVar, Final, Self
 
 from pydantic import AfterValidator, AwareDatetime, Field
 
-from capabilities.key.rules.did import DidFault, did_of, key_of
-from capabilities.key.rules.keys import KeyFault, Signer
+from capabilities.key.rules.did import InvalidDidError, decode_did_key, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, Signer
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.message import Message
 
@@ -104,12 +104,12 @@ class Paper(Message):
 
     def signed(self, key: Signer) -> Self:
         """Return the copy with a site's signature of the body."""
-        signature = Signature(did=did_of(key.public), signature=_text(key.sign(self._bytes())))
+        signature = Signature(did=encode_did_key(key.public), signature=_text(key.sign(self._bytes())))
         return self.model_copy(update={"signatures": [*self.signatures, signature]})
 
     def with_act(self, key: Signer, deed: Deed, now: datetime, reference: str | None = None) -> Self:
         """Return the copy with a site's act."""
-        act = Act(deed=deed, timestamp=now, initiated_by=did_of(key.public), reference=reference)
+        act = Act(deed=deed, timestamp=now, initiated_by=encode_did_key(key.public), reference=reference)
         act.signature = _text(key.sign(self._bytes(act)))
         return self.model_copy(update={"acts": [*self.acts, act]})
 
@@ -162,6 +162,6 @@ def _text(signature: bytes) -> str:
 
 def _verified(did: str, covered: bytes, signature: str) -> bool:
     try:
-        return key_of(did).verify(covered, base64.b64decode(signature, validate=True))
-    except (DidFault, KeyFault, ValueError):
+        return decode_did_key(did).verify(covered, base64.b64decode(signature, validate=True))
+    except (InvalidDidError, InvalidKeyError, ValueError):
         return False

@@ -12,12 +12,12 @@ from typing import Final
 from django.core.cache import cache
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.people.services import team_ids
-from capabilities.rules.numbers import NUMBERS
+from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.billing.cost.rules.amounts import EXACT, in_words
 from deployments.billing.cost.rules.spans import OPEN, month_name, month_of, second
 from deployments.billing.cost.selectors import so_far, spent
@@ -65,9 +65,9 @@ class Use:
 
 def budgets_visible_to(identity: Identity, *, own: bool = False) -> QuerySet[Budget]:
     """Return the budgets of an identity and of its teams. An operator sees all, unless it asks for its `own`."""
-    if sees_all(identity) and not own:
+    if can_see_all_deployments(identity) and not own:
         return Budget.objects.all()
-    return Budget.objects.filter(Q(identity=identity) | Q(team__in=team_ids(identity)))
+    return Budget.objects.filter(Q(identity=identity) | Q(team__in=list_team_ids(identity)))
 
 
 def uses(budgets: QuerySet[Budget], now: datetime) -> list[Use]:

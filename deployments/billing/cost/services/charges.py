@@ -9,8 +9,8 @@ from typing import Any
 
 from django.db.models import Max, Q
 
-from capabilities.retention import delete
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import delete_in_batches
 from deployments.billing.cost.rules.amounts import ONCE, ChargeKind
 from deployments.billing.cost.rules.spans import Span, second, united
 from deployments.billing.cost.rules.statement import SIGNED
@@ -140,4 +140,6 @@ def sites_in_touch(now: datetime) -> list[str]:
 
 def charges_forget(now: datetime) -> int:
     """Delete the spans that ended long ago; return their number."""
-    return delete(Charge.objects.filter(end__lt=second(now) - NUMBERS.charges_kept_s).order_by("end"))
+    return delete_in_batches(
+        Charge.objects.filter(end__lt=second(now) - NUMBERS.charges_kept_s).order_by("end")
+    )

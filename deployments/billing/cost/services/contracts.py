@@ -12,7 +12,7 @@ from capabilities.key.custody import node_key
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.billing.cost.rules.contract import (
     PREFIX,
     ContractEvent,
@@ -56,7 +56,11 @@ def page_of(row: Contract) -> str:
 
 def contracts_visible_to(identity: Identity) -> QuerySet[Contract]:
     """Return all contracts for an operator. Other people see those under which they could deploy."""
-    return Contract.objects.all() if sees_all(identity) else Contract.objects.filter(given=False, signed=True)
+    return (
+        Contract.objects.all()
+        if can_see_all_deployments(identity)
+        else Contract.objects.filter(given=False, signed=True)
+    )
 
 
 def contract_get(identity: Identity, text: str) -> Contract:

@@ -18,7 +18,7 @@ from typing import Final
 from django.db import transaction
 from django.db.models import Max, QuerySet
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.spans import CLOCKS_S, DAY_S, OPEN, Clock, Span, begun, second
 from deployments.billing.cost.services.charges import (

@@ -11,7 +11,7 @@ from django.shortcuts import redirect, render
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods, require_safe
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.behaviors.contracts import APPROVE, CREATE, LIST, STATE, TERMINATE, info_of
 from deployments.billing.cost.forms import ContractForm
@@ -52,7 +52,9 @@ def _shown(it: ContractInfo) -> dict[str, object]:
 def contract_list(request: HttpRequest) -> HttpResponse:
     """List the contracts that the person may see."""
     demand(request, LIST)
-    page = Paginator(contracts_visible_to(identity_of(request)), PAGE_ROWS).get_page(request.GET.get("page"))
+    page = Paginator(contracts_visible_to(get_caller_identity(request)), PAGE_ROWS).get_page(
+        request.GET.get("page")
+    )
     now, names = timezone.now(), Names()
     rows = [_shown(info_of(row, now, names)) for row in page]
     return render(request, "deployments/cost/contracts.html", {"page": page, "rows": rows})
@@ -83,7 +85,7 @@ def contract(request: HttpRequest, contract: str) -> HttpResponse:
     act = APPROVE if "accept" in request.POST else TERMINATE
     if request.method == "POST":
         demand(request, act)
-    viewer = identity_of(request)
+    viewer = get_caller_identity(request)
     if (row := contracts_visible_to(viewer).filter(pk=PREFIX + contract).first()) is None:
         raise Http404("This site has no such contract.")
     if request.method == "POST":

@@ -17,7 +17,7 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
-from capabilities.caller import identity_of
+from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost import selectors
@@ -72,7 +72,7 @@ def costs(request: HttpRequest) -> HttpResponseBase:
     demand(request, LIST)
     if request.method == "POST":
         return _act(request)
-    viewer, now, names = identity_of(request), timezone.now(), Names()
+    viewer, now, names = get_caller_identity(request), timezone.now(), Names()
     try:
         month = month_named(request.GET.get("month", ""), now)
     except Refusal:
@@ -178,7 +178,7 @@ def _total(sites: Sequence[Mapping[str, Any]], side: str) -> dict[str, str]:
 
 def _statements(request: HttpRequest, month: Span, site: str) -> list[tuple[StatementInfo, dict[str, str]]]:
     """Return the statements of the month, after the earlier ones that wait for somebody."""
-    if not invocation.may(identity_of(request), statements.LIST):
+    if not invocation.may(get_caller_identity(request), statements.LIST):
         return []
     rows = Statement.objects.filter(start__lt=month.end).defer("document").order_by("start", "pk")
     rows = rows.exclude(start__lt=month.start, standing__in=(StatementState.PAID, StatementState.NOTHING_DUE))
@@ -218,7 +218,7 @@ def _hours(value: float) -> str:
 def budgets(request: HttpRequest) -> HttpResponse:
     """Show the budgets with what is spent. A POST sets or removes one."""
     demand(request, BUDGETS)
-    viewer, fault = identity_of(request), ""
+    viewer, fault = get_caller_identity(request), ""
     if request.method == "POST":
         demand(request, BUDGET_SET)
         try:
@@ -229,7 +229,7 @@ def budgets(request: HttpRequest) -> HttpResponse:
             )
             return redirect("budgets")
         except Refusal as refusal:
-            fault = refusal.told
+            fault = refusal.detail_with_hint
     may_set = invocation.may(viewer, BUDGET_SET)
     people = Identity.objects.filter(kind=Identity.Kind.USER).order_by("name")
     context = {

@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.rules.states import HealthState
 from deployments.spec.ensemble.model import IMAGE, KEEP, HealthcheckSpec
 from deployments.spec.ensemble.model import NONE as OFF

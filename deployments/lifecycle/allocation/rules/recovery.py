@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.rules.failures import OF_THE_MACHINE
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, SupervisorSpec
 

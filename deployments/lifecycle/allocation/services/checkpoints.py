@@ -14,7 +14,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Deployment
 from deployments.rules.events import EventKind

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from django.db.models import Q
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.lifecycle.allocation.rules.idle import Step, Told, idle, step
 from deployments.models import STOPPING, Allocation, AllocationSample

@@ -8,11 +8,11 @@ from datetime import timedelta
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import reaches
-from capabilities.selectors import site_context
+from capabilities.rules.version import is_version_at_least
+from capabilities.selectors import get_site_context
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.failures import Cause
@@ -83,7 +83,7 @@ def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
 def _welcome() -> Q:
     """Return the condition for allocations that may leave anything on their node."""
     offered = Q(node__onboarding__isnull=False, deployment__delete_wanted=False)
-    return offered & ~Q(deployment__site__in=site_context().ended)
+    return offered & ~Q(deployment__site__in=get_site_context().ended)
 
 
 def _may_start_again() -> Q:
@@ -92,7 +92,9 @@ def _may_start_again() -> Q:
     A site of an earlier release never starts an ended job again: it places a new one.
     """
     versions = Peer.objects.order_by().values_list("version", flat=True).distinct()
-    able = Peer.objects.filter(version__in=[one for one in versions if reaches(one, KEEPING_SINCE)])
+    able = Peer.objects.filter(
+        version__in=[one for one in versions if is_version_at_least(one, KEEPING_SINCE)]
+    )
     startable = (
         Q(deployment__site="")
         | Q(deployment__site__in=able.values("did"))

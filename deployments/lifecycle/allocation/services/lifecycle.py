@@ -7,7 +7,7 @@ from datetime import datetime
 
 from django.db.models import Case, QuerySet, Value, When
 
-from capabilities.paging import under
+from capabilities.paging import prefix_related_fields
 from deployments.billing.cost.services.meter import meters_write_off
 from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
 from deployments.lifecycle.allocation.services.recovery import attempts_open, execution_id
@@ -37,7 +37,9 @@ def ask_start(allocations: Sequence[Allocation]) -> None:
 def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
     """Join the deployment, owner and node of each allocation, without their long documents, which few steps read."""
     joined = rows.select_related("deployment", "owner", "node__identity")
-    return joined.defer(*under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
+    return joined.defer(
+        *prefix_related_fields("deployment", DOCUMENTS), *prefix_related_fields("node", NODE_DOCUMENTS)
+    )
 
 
 def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:

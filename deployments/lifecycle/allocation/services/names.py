@@ -8,7 +8,7 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.health import UNREADY
 from deployments.lifecycle.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
 from deployments.lifecycle.version.selectors import ensemble_in, readable, wanted_in

@@ -7,8 +7,8 @@ from datetime import datetime, timedelta
 from django.db import transaction
 from django.db.models import Count
 
-from capabilities.retention import delete
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import delete_in_batches
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
@@ -34,7 +34,7 @@ def replaced_forget(now: datetime) -> int:
 
 
 def _forget(key: str) -> None:
-    delete(AllocationSample.objects.filter(allocation=key).order_by("pk"))
+    delete_in_batches(AllocationSample.objects.filter(allocation=key).order_by("pk"))
     with transaction.atomic():
         DeploymentEvent.objects.filter(allocation=key).update(allocation=None)  # the timeline keeps its lines
         Allocation.objects.filter(replaces=key).update(replaces=None)

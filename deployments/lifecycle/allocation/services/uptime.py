@@ -15,7 +15,7 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Q, QuerySet
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import DOCUMENTS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import OF_THE_MACHINE, explain, failed

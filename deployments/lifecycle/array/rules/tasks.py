@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.array.rules.grid import Grid, invalid
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
 from deployments.spec.ensemble.parts import with_environment

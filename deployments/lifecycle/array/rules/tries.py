@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.rules import states
 from deployments.rules.failures import OF_THE_MACHINE, PLACE_LOST, Cause
 from deployments.rules.outcomes import Outcome

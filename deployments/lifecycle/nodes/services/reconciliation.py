@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from django.db import transaction
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.placement.bids.services.locks import PREFIX
 from deployments.rules import states

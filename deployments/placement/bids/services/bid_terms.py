@@ -12,8 +12,8 @@ from uuid import UUID
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import node_key
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
 from deployments.billing.cost.rules.tariff import hour_under
 from deployments.lifecycle.rights.rules import Rights

@@ -10,8 +10,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules.sampling import Tally, Wave, entitled

@@ -12,7 +12,7 @@ from itertools import islice
 from django.db.models import F, FloatField, Q, Sum
 from django.db.models.functions import Cast, Coalesce, NullIf
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
 from deployments.placement.bids.rules.request import Requested
 from node.models import Node

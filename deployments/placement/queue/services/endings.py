@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.placement.queue.rules.backfill import Ending
 from deployments.placement.queue.services.holdings import Holdings

@@ -14,8 +14,8 @@ from django.db.models import Count, Q, Sum, TextField
 from django.db.models.functions import Cast
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Team
-from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment, QueueGroup, UsageHour
 from deployments.placement.queue.rules.fairness import (
     Asking,

@@ -10,9 +10,9 @@ from uuid import UUID
 from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.snapshot import outdate, read_once
+from capabilities.rules.snapshot import invalidate_cached_reads, read_once
 from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
 from deployments.models import AcceptedSite, BidRequest, Deployment
@@ -215,7 +215,7 @@ def ask_due(now: datetime, queued_at: datetime | None, asked: datetime | None) -
 def refuse_full(node: Node, owner: Identity) -> None:
     """Raise Refusal if the owner has their whole part of the node's queue."""
     rows = waiting(node)
-    PLACES.demand(own=rows.filter(owner=owner).count(), used=rows.count())
+    PLACES.require_capacity(own=rows.filter(owner=owner).count(), used=rows.count())
 
 
 def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None = None) -> None:
@@ -233,7 +233,7 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
     Deployment.objects.filter(pk=deployment.pk).update(
         queued_at=queued_at, reason=reason, reasons=reasons, queue_until=deployment.queue_until
     )
-    outdate()
+    invalidate_cached_reads()
     deployment.queued_at, deployment.reason, deployment.reasons = queued_at, reason, reasons
     if first:
         record(deployment, EventKind.QUEUE, reason, status="queued")

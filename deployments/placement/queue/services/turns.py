@@ -8,9 +8,9 @@ from uuid import UUID
 
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import sees_all
+from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
 from deployments.placement.bids.services.predecessors import replaced_by
 from deployments.placement.bids.services.rounds import own_nodes
@@ -150,7 +150,7 @@ class Turns:
         if row.owner_id == reader.pk:
             return True
         if reader.pk not in self._seeing:
-            self._seeing[reader.pk] = sees_all(reader)
+            self._seeing[reader.pk] = can_see_all_deployments(reader)
         return self._seeing[reader.pk]
 
     def hint(self, outlook: Outlook, demand: Demand) -> str:

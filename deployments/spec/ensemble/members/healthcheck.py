@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final, Self
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble import fragments
 from deployments.spec.ensemble.members import forms
 from deployments.spec.ensemble.members.endpoint import MAX_PORT, EndpointFault, http_endpoint, own_names

@@ -8,7 +8,7 @@ from enum import StrEnum
 from functools import partial
 from typing import ClassVar, Final, Self, TypeVar
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.members import forms
 from deployments.spec.ensemble.members.fields import Fields

@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 
 import yaml
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.spec.ensemble.problems import Mark, Report, join
 from deployments.spec.ensemble.text import copied
 from deployments.spec.ensemble.text.placeholders import SECRET, mark_at, marks_of, placeholder_in, unescape

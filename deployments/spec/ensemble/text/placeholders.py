@@ -22,7 +22,7 @@ from typing import Any
 
 import yaml
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import Mark, Report

@@ -12,7 +12,7 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from capabilities.rules.text import encoding_of
+from capabilities.rules.text import detect_encoding
 from deployments.spec.ensemble.problems import Mark, Report
 
 SPLIT = "use templates or anchors for what repeats, or split the ensemble"
@@ -73,7 +73,7 @@ def decode(source: str | bytes, report: Report, *, max_bytes: int) -> str | None
 
 
 def _text_of(source: bytes, report: Report) -> str | None:
-    encoding = encoding_of(source)
+    encoding = detect_encoding(source)
     try:
         return source.decode(encoding)
     except UnicodeDecodeError as fault:

@@ -11,7 +11,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Final
 from urllib.parse import urlsplit
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import LABEL_MAX, Claim, WebPort, claims_written
 from deployments.rules.confinement import allowances_missing

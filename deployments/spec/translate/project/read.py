@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import Mark, Problem, Report, join
 from deployments.spec.ensemble.text.load import load_all

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.problems import Mark, Report, TooMuch
 from deployments.spec.ensemble.text.source import SPLIT, decode

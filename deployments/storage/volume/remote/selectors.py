@@ -11,7 +11,7 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from capabilities.selectors import site_context, site_identity
+from capabilities.selectors import get_site_context, get_site_identity
 from capabilities.services import authorize
 from deployments.models import Deployment
 from deployments.spec.ensemble.model import Ensemble, VolumeSpec
@@ -55,7 +55,7 @@ def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> No
 def only_listed(node: Node) -> str:
     """Return why the site of a node can neither show nor delete volumes; empty if it can, or is no partner any more."""
     peer = Peer.objects.filter(did=node.site).first() if node.site else None
-    if peer is None or peer.reaches(PEOPLE_SINCE) or peer.did in site_context().ended:
+    if peer is None or peer.reaches(PEOPLE_SINCE) or peer.did in get_site_context().ended:
         return ""
     runs = f"release {peer.version}" if peer.version else "an earlier release"
     return f"{peer} runs {runs}, which can neither show nor delete volumes: {PEOPLE_SINCE} can"
@@ -104,5 +104,5 @@ def name_of(volume: VolumeSpec) -> str:
     A provider takes a path into this site's folder as a name. That must not lead to the volume of another person.
     """
     path = PurePosixPath(volume.src)
-    named = "/" not in volume.src or path.parent.name == folder_name(site_identity().did)
+    named = "/" not in volume.src or path.parent.name == folder_name(get_site_identity().did)
     return path.name if volume.type == "local" and named else ""

@@ -8,7 +8,7 @@ from typing import Any
 
 import jwt
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.openid.rules.discovery import Distrusted
 
 # Neither "none" nor symmetric algorithms: otherwise the client secret, or a public key used as one, could sign.

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.billing.usage.services import usage_uncounted
 from deployments.engine import wishes
 from deployments.engine.advance import deployment_advance

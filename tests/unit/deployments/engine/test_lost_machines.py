@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
 from deployments.lifecycle.allocation.services.recovery import execution_id

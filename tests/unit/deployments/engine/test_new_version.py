@@ -8,7 +8,7 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.access.open.visits import address_of, allocation_at
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.kept import containers_kept
@@ -105,7 +105,7 @@ def untouched(row: Deployment) -> bool:
 @pytest.fixture
 def shop(monkeypatch: pytest.MonkeyPatch) -> Shop:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    return Shop(world.make_node(), identity_for_user(user_create("alice")))
+    return Shop(world.make_node(), ensure_user_identity(user_create("alice")))
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules.losing import silent_sites

@@ -10,7 +10,7 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine import observe
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part

@@ -42,8 +42,8 @@ def decline(caller, path, **payload):
     """Return the warnings of a command that asks first, and so changes nothing."""
     with pytest.raises(Refusal) as raised:
         run(caller, path, ask_first=True, **payload)
-    assert raised.value.code == "affects_work", raised.value.told
-    return "\n".join(raised.value.problem()["AffectedWork"])
+    assert raised.value.code == "affects_work", raised.value.detail_with_hint
+    return "\n".join(raised.value.to_problem()["AffectedWork"])
 
 
 def keep_container(deployment):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.models import BidRequest
 from deployments.placement.bids.rules.signed import Terms
 from deployments.placement.bids.services.rounds import round_answered

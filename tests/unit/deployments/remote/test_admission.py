@@ -13,10 +13,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import site_identity
-from capabilities.services import grant
+from capabilities.selectors import get_site_identity
+from capabilities.services import grant_capabilities
 from deployments.engine import admission
 from deployments.engine.advance import deployment_advance
 from deployments.entry.behaviors import site_allocations
@@ -170,7 +170,9 @@ def test_the_right_to_an_ensemble_alone_starts_no_ended_instance(site: Orchestra
     asked = OfAllocation(epoch=1, alloc_name="n.one")
     with refused("not_authorized"):
         handler(call, asked)
-    grant(site_identity(), site.site.did, ["/dms/deployment/commit"], timedelta(hours=1), action="invoke")
+    grant_capabilities(
+        get_site_identity(), site.site.did, ["/dms/deployment/commit"], timedelta(hours=1), action="invoke"
+    )
     handler(call, asked)
     assert site.row("one").status == "pending"
 

@@ -12,7 +12,7 @@ from django.utils import timezone
 from capabilities import selectors
 from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from deployments import removal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
@@ -304,7 +304,7 @@ def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House
     Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
     known(here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert")))
     Peer.objects.update(version=CHANGING)
-    selectors.forget()
+    selectors.clear_context_cache()
     running(here, there)
     assert "/dms/deployment/part" not in {one.behavior for one in there.other.seen}
     assert Part.objects.get().whole
@@ -396,7 +396,7 @@ def test_messages_name_the_round_of_an_instance(
     given: list[int] = []
     monkeypatch.setattr(secrets, "secrets_given", lambda row, values: given.append(row.round))
     path = f"{ensemble_path(pair.pk)}/secrets"
-    call = Call(identity_for_peer(there.other.did), here.node, timezone.now(), source="peer", path=path)
+    call = Call(ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path)
     for number in (2, 1):
         secrets.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
     assert given == [2, 1]
@@ -413,7 +413,7 @@ def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
         spec=spec, current=False, desired="standby", status="pending"
     )
     path = f"{ensemble_path(pair.pk)}/files"
-    call = Call(identity_for_peer(there.other.did), here.node, timezone.now(), source="peer", path=path)
+    call = Call(ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path)
     asked = JobPartsRequest(epoch=1, bundle=digest, chunks=[digest])
     assert len(files.ensemble_files(call, asked).chunks) == 1
     Allocation.objects.filter(name="one").update(status="terminated")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
 from deployments.lifecycle.nodes.services.loss import node_beat

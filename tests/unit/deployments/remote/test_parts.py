@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Token
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, identity_for_peer
+from capabilities.services import authorize, ensure_peer_identity
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
@@ -71,7 +71,7 @@ def test_a_provider_may_report_before_its_answer_to_the_commit_has_come(here: Ho
     def early(envelope: Envelope) -> Any:
         if envelope.behavior.endswith(("/commit", "/part")) and "commit" not in there.told:
             key, epoch = envelope.payload()["EnsembleID"], envelope.payload()["Epoch"]
-            allowed = authorize(identity_for_peer(there.other.did), f"{ensemble_path(key)}/report").allowed
+            allowed = authorize(ensure_peer_identity(there.other.did), f"{ensemble_path(key)}/report").allowed
             said.append((allowed, reports(there, deployment, there.report(key, epoch, Allocations=[]))))
         return there.answer(envelope)
 
@@ -89,7 +89,9 @@ def test_who_refuses_to_commit_keeps_no_right_to_the_ensemble(here: House, there
     bids_in(deployment)
     steps(deployment)
     assert "commit" in there.told
-    assert not authorize(identity_for_peer(there.other.did), f"{ensemble_path(deployment.pk)}/report").allowed
+    assert not authorize(
+        ensure_peer_identity(there.other.did), f"{ensemble_path(deployment.pk)}/report"
+    ).allowed
 
 
 @pytest.mark.parametrize(
@@ -206,11 +208,11 @@ def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, t
     deployment = running(here, there)
     path = f"{ensemble_path(deployment.pk)}/report"
     Token.objects.update(expires_at=timezone.now())
-    assert not authorize(identity_for_peer(there.other.did), path).allowed
+    assert not authorize(ensure_peer_identity(there.other.did), path).allowed
     Part.objects.update(next_at=timezone.now())
     there.refuses["state"] = Refusal("not_authorized", "your right is over here, too", status=403)
     steps(deployment)
-    assert authorize(identity_for_peer(there.other.did), path).allowed
+    assert authorize(ensure_peer_identity(there.other.did), path).allowed
 
 
 def test_reports_are_taken_in_their_order_and_of_their_round_alone(here: House, there: Provider) -> None:

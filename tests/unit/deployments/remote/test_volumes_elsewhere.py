@@ -10,9 +10,9 @@ from django.utils import timezone
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import grant, identity_for_peer
+from capabilities.services import ensure_peer_identity, grant_capabilities
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Part
 from deployments.spec.ensemble.names import VOLUME as VOLUME_NAME
@@ -213,9 +213,9 @@ def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
 
 @across
 def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: House) -> None:
-    site, other = (identity_for_peer(Sender().did) for _ in range(2))
+    site, other = (ensure_peer_identity(Sender().did) for _ in range(2))
     for owner in (site, other, here.person):
-        grant(here.node.identity, owner.did, ["/dms/deployment"], timedelta(days=1))
+        grant_capabilities(here.node.identity, owner.did, ["/dms/deployment"], timedelta(days=1))
         volume_mounted(
             here.node, owner=owner, folder=folder_name(owner.did), name=f"v{owner.pk}", now=timezone.now()
         )

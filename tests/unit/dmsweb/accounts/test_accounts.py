@@ -10,9 +10,9 @@ from django.db import connections
 from django.utils import timezone
 
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, identity_for_peer, is_root, key_of_identity
+from capabilities.services import authorize, ensure_peer_identity, is_root, load_identity_signer
 from dmsweb.accounts.models import ApiToken, LoginLink
 from dmsweb.accounts.services import (
     login_link_create,
@@ -35,7 +35,7 @@ def here():
 
 def test_an_account_has_a_did_whose_key_is_sealed(here):
     identity = user_create("carol").identity
-    assert did_of(key_of_identity(identity).public) == identity.did
+    assert encode_did_key(load_identity_signer(identity).public) == identity.did
     sealed = bytes(identity.sealed_key or b"")
     assert custody.unseal_secret(sealed) not in sealed
     assert not is_root(identity)
@@ -50,7 +50,7 @@ def test_a_key_sealed_under_another_sites_key_says_so(here, settings, tmp_path):
     with pytest.raises(Refusal, match="another site key"):
         custody.unseal_secret(b"short")
     with pytest.raises(Refusal, match="does not hold the private key"):
-        key_of_identity(identity_for_peer("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"))
+        load_identity_signer(ensure_peer_identity("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"))
 
 
 @pytest.mark.parametrize("name", ["person", "", "with space", "x" * 200])

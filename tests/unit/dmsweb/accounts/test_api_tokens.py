@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
-from capabilities.services import delegate, revoke
+from capabilities.services import delegate_capabilities, revoke_issued_token
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import may_give, role_assign, role_set
 from dmsweb.accounts.services import user_switch
@@ -174,10 +174,10 @@ def test_a_narrow_token_gives_nobody_what_it_does_not_let_through(people):
 
 def test_what_rests_on_a_revoked_token_is_not_held_any_more(people):
     bob, charlie = people.identity("bob"), people.identity("charlie")
-    delegate(bob, charlie.did, [SHUTDOWN], timedelta(days=1))
+    delegate_capabilities(bob, charlie.did, [SHUTDOWN], timedelta(days=1))
     role_assign(people.charlie, "viewer")
     role_set("stop", [SHUTDOWN])
     may_give(charlie, [SHUTDOWN], "the role stop")
-    revoke(bob.holding.token)
+    revoke_issued_token(bob.holding.token)
     with pytest.raises(Refusal, match="may not give"):
         may_give(charlie, [SHUTDOWN], "the role stop")

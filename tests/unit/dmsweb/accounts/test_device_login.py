@@ -7,7 +7,7 @@ import hashlib
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.device.services import device_begin, device_claim, device_confirm, device_waiting
 from dmsweb.accounts.models import DeviceLogin

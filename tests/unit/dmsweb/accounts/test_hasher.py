@@ -14,7 +14,7 @@ from argon2 import PasswordHasher, extract_parameters
 from django.contrib.auth import authenticate
 from django.contrib.auth.hashers import Argon2PasswordHasher, check_password, make_password
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.password import hasher
 from dmsweb.accounts.password.hasher import Hasher, Helper, in_turn, slots

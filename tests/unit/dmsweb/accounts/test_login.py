@@ -16,8 +16,8 @@ from django.db import connection
 from django.test import Client
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, TeamMembership
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.login.adapters import FactorAdapter

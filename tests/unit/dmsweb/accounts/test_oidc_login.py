@@ -13,7 +13,7 @@ from django.core.cache import cache
 from django.test import Client
 
 from capabilities.models import AuditEntry, TeamMembership
-from capabilities.people.services import organisation_new, team_new
+from capabilities.people.services import create_organisation, create_team
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.rules.claims import claims_of
@@ -85,9 +85,9 @@ def test_who_is_connected_gets_in(people, provider):
 def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
     connected(people, provider)
     alice = people.identity("alice")
-    organisation_new(alice, "lab")
+    create_organisation(alice, "lab")
     for name in ("lab/vision", "lab/sound"):
-        team_new(alice, name)
+        create_team(alice, name)
     settings.OIDC_GROUPS = group_rules(
         "cn=staff,dc=x=operator; /vision = lab/vision:deployer; /sound=lab/sound; /gone=lab/gone"
     )
@@ -128,8 +128,8 @@ def after_login(people, provider) -> tuple[str, dict[str, str]]:
 @pytest.fixture
 def lab(people, provider) -> None:
     connected(people, provider)
-    organisation_new(people.identity("alice"), "lab")
-    team_new(people.identity("alice"), "lab/vision")
+    create_organisation(people.identity("alice"), "lab")
+    create_team(people.identity("alice"), "lab/vision")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from django.urls import reverse
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.password import middleware
 from dmsweb.accounts.password.gate import PasswordGate, Places
 from dmsweb.api.limits import BodyLimit

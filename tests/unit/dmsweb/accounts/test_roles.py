@@ -9,13 +9,19 @@ import pytest
 from django.urls import reverse
 from django.utils import timezone
 
-from capabilities.anchor.rules.context import permits
-from capabilities.key.rules.did import did_of
+from capabilities.anchor.rules.context import decide_access
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Role, RoleHolding, Token
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import site_context, site_identity, tokens_of
-from capabilities.services import authorize, delegate, grant, is_root, revoke
+from capabilities.selectors import get_site_context, get_site_identity, list_held_tokens
+from capabilities.services import (
+    authorize,
+    delegate_capabilities,
+    grant_capabilities,
+    is_root,
+    revoke_issued_token,
+)
 from dmsweb.accounts.roles import LIFETIME, role_assign, role_of, role_remove, role_set, roles_ensure
 from dmsweb.accounts.services import user_create
 from dmsweb.celery import app
@@ -30,11 +36,11 @@ STATUS = "/dms/node/deployment/status"
 DRAIN = "/dms/node/drain"
 
 
-GUEST = did_of(PrivateKey.generate().public)
+GUEST = encode_did_key(PrivateKey.generate().public)
 
 
 def allowed(did, path):
-    return permits(site_context(), did, path, tokens_of(did), time.time_ns()).allowed
+    return decide_access(get_site_context(), did, path, list_held_tokens(did), time.time_ns()).allowed
 
 
 def may(people, name, *paths):
@@ -57,7 +63,7 @@ def test_what_was_handed_on_outlives_its_giver_s_role_until_that_becomes_less(pe
     bob = people.identity("bob")
     role_set("on-call", [STATUS])
     role_assign(people.bob, "on-call")
-    delegate(bob, GUEST, [STATUS], timedelta(days=1))
+    delegate_capabilities(bob, GUEST, [STATUS], timedelta(days=1))
     role_set("on-call", [STATUS, DRAIN])
     assert may(people, "bob", STATUS, DRAIN) == [True, True]
     assert allowed(GUEST, STATUS)
@@ -67,7 +73,7 @@ def test_what_was_handed_on_outlives_its_giver_s_role_until_that_becomes_less(pe
     assert allowed(GUEST, STATUS)
     # What is handed on now rests on the token that lasts.
     assert (
-        delegate(bob, GUEST, [STATUS], LIFETIME / 2).expires_ns
+        delegate_capabilities(bob, GUEST, [STATUS], LIFETIME / 2).expires_ns
         > time.time_ns() + LIFETIME.total_seconds() * 0.4e9
     )
     role_set("drains", [DRAIN])
@@ -88,7 +94,7 @@ def test_a_role_of_ones_own_holds_what_every_account_needs_for_itself(people):
     assert b"is ready" in made.content
     token = RoleHolding.objects.get(identity=people.identity("bob")).token
     assert token is not None
-    revoke(token)
+    revoke_issued_token(token)
     page = client.get("/").content.decode()
     assert f'href="{reverse("tokens")}"' not in page
     assert b"Create token" not in client.get(reverse("tokens")).content
@@ -155,8 +161,8 @@ def test_older_accounts_get_what_this_release_adds_once(people):
     bob = people.identity("bob")
     RoleHolding.objects.filter(identity=bob).delete()
     Token.objects.filter(owner=bob).delete()
-    grant(site_identity(), bob.did, OLD, LIFETIME)
-    grant(site_identity(), bob.did, ["/dms/node/logger"], LIFETIME)
+    grant_capabilities(get_site_identity(), bob.did, OLD, LIFETIME)
+    grant_capabilities(get_site_identity(), bob.did, ["/dms/node/logger"], LIFETIME)
     assert may(people, "bob", "/dms/token/list") == [False]
     assert roles_ensure() == 1
     assert may(people, "bob", "/dms/token/list", NEW, "/dms/node/logger/status") == [True, True, True]
@@ -167,7 +173,7 @@ def test_older_accounts_get_what_this_release_adds_once(people):
 
 
 def test_what_somebody_revoked_stays_revoked(people):
-    revoke(people.bob.identity.holding.token)
+    revoke_issued_token(people.bob.identity.holding.token)
     assert roles_ensure() == 0
     assert may(people, "bob", NEW) == [False]
 
@@ -177,7 +183,7 @@ def test_with_a_role_s_token_the_former_ones_are_revoked(people):
     role_assign(people.bob, "on-call")
     role_assign(people.bob, "operator")
     assert may(people, "bob", STATUS, DRAIN) == [True, True]
-    revoke(Token.objects.get(holding__identity=people.identity("bob")))
+    revoke_issued_token(Token.objects.get(holding__identity=people.identity("bob")))
     assert may(people, "bob", STATUS, DRAIN) == [False, False]
 
 

@@ -12,14 +12,14 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities import services
-from capabilities.anchor.rules.context import permits
-from capabilities.key.rules.did import did_of
+from capabilities.anchor.rules.context import decide_access
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor, Token
-from capabilities.retention import sweep
+from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import site_context, tokens_of
-from capabilities.token.rules.tokens import TokenList, issue
+from capabilities.selectors import get_site_context, list_held_tokens
+from capabilities.token.rules.tokens import TokenList, issue_token
 from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
@@ -29,17 +29,17 @@ from node.actors import invocation
 from node.models import Invitation
 
 GUEST_KEY = PrivateKey.generate()
-GUEST = did_of(GUEST_KEY.public)
+GUEST = encode_did_key(GUEST_KEY.public)
 LIST, DRAIN = "/dms/node/deployment/list", "/dms/node/drain"
 
 
 def allowed(did, path):
-    return permits(site_context(), did, path, tokens_of(did), time.time_ns()).allowed
+    return decide_access(get_site_context(), did, path, list_held_tokens(did), time.time_ns()).allowed
 
 
 def trust(who, path=LIST):
     """Let `who` anchor a key that nobody knows; return the key of the anchor."""
-    token = issue(
+    token = issue_token(
         PrivateKey.generate(),
         action="delegate",
         subject=GUEST,
@@ -95,7 +95,7 @@ def test_an_invitation_counts_only_while_whoever_made_it_is_let_in(people, dora)
 
 def test_their_delegations_end_and_their_role_comes_back(people):
     bob = people.identity("bob")
-    services.delegate(bob, GUEST, [LIST], timedelta(days=1))
+    services.delegate_capabilities(bob, GUEST, [LIST], timedelta(days=1))
     assert allowed(GUEST, LIST)
     user_switch(people.bob, active=False)
     assert not allowed(GUEST, LIST)
@@ -107,12 +107,12 @@ def test_their_delegations_end_and_their_role_comes_back(people):
     user_switch(people.bob, active=True)
     assert allowed(bob.did, DRAIN)
     assert not allowed(GUEST, LIST)
-    services.delegate(bob, GUEST, [LIST], timedelta(days=1))
+    services.delegate_capabilities(bob, GUEST, [LIST], timedelta(days=1))
     assert allowed(GUEST, LIST)
 
 
 def test_what_was_revoked_by_hand_does_not_come_back(people):
-    services.revoke(people.bob.identity.holding.token)
+    services.revoke_issued_token(people.bob.identity.holding.token)
     user_switch(people.bob, active=False)
     user_switch(people.bob, active=True)
     assert not allowed(people.identity("bob").did, LIST)
@@ -139,8 +139,8 @@ def test_anchors_end_when_the_right_they_rest_on_does(people, bob):
 
 
 def test_anchors_end_with_what_was_handed_on(people, bob):
-    services.delegate(bob, GUEST, [LIST, "/dms/cap/require"], timedelta(days=1))
-    guest = services.identity_for_peer(GUEST)
+    services.delegate_capabilities(bob, GUEST, [LIST, "/dms/cap/require"], timedelta(days=1))
+    guest = services.ensure_peer_identity(GUEST)
     trust(guest)
     assert len(trusted()) == 1
     user_switch(people.bob, active=False)
@@ -150,12 +150,14 @@ def test_anchors_end_with_what_was_handed_on(people, bob):
 @pytest.mark.django_db(databases=["default", "nonces"])
 def test_anchors_end_with_a_grant_that_runs_out(people):
     charlie = people.identity("charlie")
-    services.grant(people.node.identity, charlie.did, [DRAIN, "/dms/cap/require"], timedelta(days=1))
+    services.grant_capabilities(
+        people.node.identity, charlie.did, [DRAIN, "/dms/cap/require"], timedelta(days=1)
+    )
     trust(charlie, DRAIN)
-    sweep(timezone.now())
+    apply_retention_rules(timezone.now())
     assert len(trusted()) == 1
     Token.objects.filter(owner=charlie).update(expires_at=timezone.now())
-    sweep(timezone.now())
+    apply_retention_rules(timezone.now())
     assert trusted() == set()
 
 
@@ -169,7 +171,7 @@ def test_a_login_from_before_does_not_come_back(people):
 
 
 def test_a_role_given_meanwhile_counts_whatever_became_of_the_one_before(people):
-    services.revoke(people.bob.identity.holding.token)
+    services.revoke_issued_token(people.bob.identity.holding.token)
     user_switch(people.bob, active=False)
     role_assign(people.bob, "operator")
     user_switch(people.bob, active=True)

@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 
 from capabilities.models import Organisation, TeamMembership
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.models import Deployment
 from deployments.selectors import allocations_visible_to, visible_to
 from dmsweb.accounts.invitation.services import invite
@@ -86,10 +86,10 @@ def test_an_invitation_into_a_team_counts_while_its_maker_looks_after_it(lab):
 
 
 def test_strangers_and_who_has_left_get_404(lab):
-    from capabilities.services import identity_for_user
+    from capabilities.services import ensure_user_identity
 
     deployment = shared(lab)
-    dora = identity_for_user(User.objects.get(username="dora"))
+    dora = ensure_user_identity(User.objects.get(username="dora"))
     for identity in (dora,):
         with pytest.raises(Refusal) as caught:
             ask(identity, STATUS, ID=deployment.pk)
@@ -216,7 +216,7 @@ def test_who_may_change_nothing_learns_no_names_of_accounts(lab):
 
 def test_people_ask_to_join_what_is_open_and_its_owners_answer(lab):
     charlie, bob = lab.identity("charlie"), lab.identity("bob")
-    dora = identity_for_user(User.objects.get(username="dora"))
+    dora = ensure_user_identity(User.objects.get(username="dora"))
     ask(charlie, "/dms/organisation/member", Organisation="lab", User="charlie", Level="")
     with pytest.raises(Refusal) as hidden:
         ask(charlie, "/dms/organisation/join", Name="lab")

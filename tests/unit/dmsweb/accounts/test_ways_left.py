@@ -12,10 +12,15 @@ import pytest
 from django.test import Client
 
 from capabilities.anchor import contexts
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.models import Token as TokenRow
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import delegate, grant, key_of_identity, root_add
+from capabilities.services import (
+    add_root_anchor,
+    delegate_capabilities,
+    grant_capabilities,
+    load_identity_signer,
+)
 from capabilities.token.rules.tokens import Token
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
@@ -30,7 +35,7 @@ from tests.unit.node.doorway import House, Sender, house
 from tests.unit.node.other_site import Other
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "nonces"], transaction=True)]
-THIRD = did_of(ORG.public)
+THIRD = encode_did_key(ORG.public)
 
 
 @pytest.fixture
@@ -45,9 +50,9 @@ def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
 
 
 def granted(here: House, did: str, *paths: str, anchored: bool = False) -> tuple[Token, int]:
-    token = grant(here.node.identity, did, paths or ["/test"], timedelta(days=1))
+    token = grant_capabilities(here.node.identity, did, paths or ["/test"], timedelta(days=1))
     if anchored:
-        contexts.anchors_add("dms", require=[token])
+        contexts.add_anchors("dms", require=[token])
     return token, TokenRow.objects.latest("pk").pk
 
 
@@ -107,8 +112,8 @@ def test_each_way_of_a_key_has_a_command_that_closes_it(here: House, command: Dm
     number = granted(here, sender.did)[1]
     granted(here, sender.did, WHO)
     granted(here, sender.did, "/dms/node/status")  # not what is taken
-    root_add(did_of(STRANGER.public))
-    contexts.anchors_add("dms", require=[given(here.key, sender.did), given(here.key, THIRD, "/")])
+    add_root_anchor(encode_did_key(STRANGER.public))
+    contexts.add_anchors("dms", require=[given(here.key, sender.did), given(here.key, THIRD, "/")])
     brought = [given(ORG, sender.did), given(STRANGER, sender.did)]
     assert all(lets_in(here, sender, token) for token in brought)
     ways = call(here, "/dms/cap/revoke", ID=number)["Ways"]
@@ -124,7 +129,7 @@ def test_a_removed_anchor_leaves_the_token_of_the_agreement(here: House, command
     token, number = granted(here, sender.did, anchored=True)
     (way,) = call(here, "/dms/cap/remove", Kind="require", Key=token.key)["Ways"]
     assert way["Command"] == f"./dms cap revoke {number}"
-    root_add(sender.did)
+    add_root_anchor(sender.did)
     assert command("cap", "remove", "--root", sender.did)["ways"] == [way]
     assert lets_in(here, sender)
     close(here, command, way)
@@ -143,7 +148,7 @@ def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms)
 def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> None:
     other = Other()
     peer_learn(other.record(), Peer.Via.JOINED)
-    grant(people.node.identity, other.did, ["/test"], timedelta(days=1))
+    grant_capabilities(people.node.identity, other.did, ["/test"], timedelta(days=1))
     page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
     forget()
     assert "it gets none. Still open: 1 way" in page and f'data-copy="./dms peers end {other.did}"' in page
@@ -161,7 +166,7 @@ def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: D
 
 
 def test_the_grants_of_a_disabled_account_count_neither_at_the_door_nor_in_a_check(here: House) -> None:
-    sender = Sender(key=key_of_identity(here.person))
+    sender = Sender(key=load_identity_signer(here.person))
     granted(here, sender.did)
     assert check(here, sender.did)["Allowed"] and lets_in(here, sender)
     user_switch(here.person.user, active=False)
@@ -190,7 +195,7 @@ def test_only_a_root_learns_of_the_tokens_of_others(here: House) -> None:
     friend = Sender().did
     granted(here, here.person.did, "/test", "/dms/cap/revoke")
     granted(here, friend)
-    key = delegate(here.person, friend, ["/test"], timedelta(hours=1)).key
+    key = delegate_capabilities(here.person, friend, ["/test"], timedelta(hours=1)).key
     answer = invocation.invoke(
         identity=here.person, path="/dms/cap/revoke", payload={"Key": key}, source="rest"
     )

@@ -9,7 +9,7 @@ import pytest
 from django.test import Client
 from drf_spectacular.generators import SchemaGenerator
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.token.services import token_create
 from dmsweb.api.limits import BodyLimit
 from node.actors.registry import REGISTRY

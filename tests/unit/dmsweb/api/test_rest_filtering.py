@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from rest_framework.test import APIClient
 
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from dmsweb.accounts.services import user_create
 from tests.unit.deployments import world
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 def api() -> APIClient:
     world.make_node()
     person = user_create("alice")
-    identity_for_user(person)
+    ensure_user_identity(person)
     client = APIClient()
     client.force_authenticate(person)
     return client

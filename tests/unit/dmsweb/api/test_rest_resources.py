@@ -13,7 +13,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.models import Allocation, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.outside import OUTSIDE
 from deployments.services.timeline import record
@@ -55,7 +55,7 @@ def people(here):
     made = {}
     for name in ("alice", "bob"):
         user = user_create(name)
-        made[name] = identity_for_user(user)
+        made[name] = ensure_user_identity(user)
         fill(here, made[name], name[0], 3)
     return made
 

@@ -11,7 +11,7 @@ import httpx
 import pytest
 import uvicorn
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.api.bandwidth import MEASUREMENTS, PATH, Widths
 from dmsweb.api.limits import BodyLimit
 from node.peers.rules.delivery import Unreachable
@@ -65,7 +65,10 @@ def test_a_busy_site_and_one_that_counts_nothing_say_so(
 ) -> None:
     address = site[0]
     monkeypatch.setitem(NUMBERS.__dict__, "widths_at_once", 2)
-    with MEASUREMENTS.held(("127.0.0.1",)), pytest.raises(Unreachable, match="DMS_WIDTHS_AT_ONCE") as busy:
+    with (
+        MEASUREMENTS.hold_slot(("127.0.0.1",)),
+        pytest.raises(Unreachable, match="DMS_WIDTHS_AT_ONCE") as busy,
+    ):
         Https().width_kbps(address, 3.0)
     assert busy.value.again
     with pytest.raises(Unreachable, match="404"):

@@ -11,16 +11,16 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from capabilities.anchor.rules.context import permits
-from capabilities.key.custody import key_path
+from capabilities.anchor.rules.context import decide_access
+from capabilities.key.custody import get_keystore_path
 from capabilities.key.rules import keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Context, Token
-from capabilities.selectors import rows_of, site_context, tokens_of
+from capabilities.selectors import get_site_context, list_held_tokens, select_token_by_key
 from capabilities.token.rules.tokens import Token as Signed
 from capabilities.token.rules.tokens import TokenList
-from capabilities.token.services import ending
+from capabilities.token.services import list_expiring_grants
 from dmsweb.accounts.models import User
 from node.models import NodeEvent, Outgoing, Peer
 from tests.unit.dmsweb.conftest import Dms
@@ -28,7 +28,7 @@ from tests.unit.node.doorway import house
 from workers.tasks import monitor
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-FRIEND = did_of(PrivateKey.generate().public)
+FRIEND = encode_did_key(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 
 
@@ -41,23 +41,23 @@ def dms(command: Dms, monkeypatch: pytest.MonkeyPatch) -> Iterator[Dms]:
             command("cap", "new", name)
         yield command
     for name in ("org", "me"):
-        key_path(name).unlink()
+        get_keystore_path(name).unlink()
 
 
 def test_what_a_context_revokes_counts_nowhere_any_more(dms: Dms) -> None:
     org, me = (dms("key", "did", name)["did"] for name in ("org", "me"))
     dms("cap", "anchor", "--root", org)
-    Peer.objects.create(did=did_of(PrivateKey.generate().public), name="there")
+    Peer.objects.create(did=encode_did_key(PrivateKey.generate().public), name="there")
     given = {"tok": dms("cap", "grant", "-c", "org", me, "/dms")["tok"]}
-    tokens = TokenList.of_document(given).tokens
+    tokens = TokenList.from_document(given).tokens
     dms("cap", "anchor", "-c", "me", "--provide", json.dumps(given))
     dms("cap", "delegate", "-c", "me", FRIEND, PEERS)
-    assert permits(site_context(), me, PEERS, tokens, time.time_ns()).allowed
+    assert decide_access(get_site_context(), me, PEERS, tokens, time.time_ns()).allowed
     assert "only" in dms("cap", "revoke", "-c", "me", json.dumps(given), code=1)["detail"]
     assert not Outgoing.objects.exists()
 
     dms("cap", "revoke", "-c", "org", json.dumps(given))
-    assert "revoked" in permits(site_context(), me, PEERS, tokens, time.time_ns()).why
+    assert "revoked" in decide_access(get_site_context(), me, PEERS, tokens, time.time_ns()).why
     assert Outgoing.objects.get().key == tokens[0].key
     assert dms("cap", "list", "-c", "me")["provide"] == {}
     assert dms("cap", "delegate", "-c", "me", FRIEND, PEERS, code=1)["title"] == "not authorized"
@@ -81,7 +81,7 @@ def test_what_contexts_grant_is_listed_told_and_renewed_and_lets_nobody_in_here(
     dms("cap", "delegate", "-c", "me", FRIEND, PEERS, "--days", "100")
     dms("cap", "grant", FRIEND, PEERS, "--audience", org)
     dms("cap", "anchor", "--root", org)
-    assert tokens_of(FRIEND) == ()
+    assert list_held_tokens(FRIEND) == ()
     rows = [old(row) for row in Token.objects.filter(subject=FRIEND).order_by("pk")]
     assert [row.context for row in rows] == ["org", "me", "dms"]
     monitor.grants()
@@ -90,16 +90,16 @@ def test_what_contexts_grant_is_listed_told_and_renewed_and_lets_nobody_in_here(
         assert f"./dms cap renew {row.pk}" in told
         items = {item["id"]: item for item in dms("cap", "list", "-c", row.context)["items"]}
         assert items[row.pk]["ends_soon"]
-        (fresh,) = TokenList.of_document({"tok": dms("cap", "renew", str(row.pk))["tok"]}).tokens
+        (fresh,) = TokenList.from_document({"tok": dms("cap", "renew", str(row.pk))["tok"]}).tokens
         before = Signed.parse(row.document)
         assert (fresh.issuer, fresh.audience, fresh.depth) == (row.issuer, row.audience, before.depth)
         assert (fresh.chain is None) is (before.chain is None)
         assert fresh.expires_ns > time.time_ns() + 99 * 86_400 * 10**9
-        assert rows_of(fresh.key).get().context == row.context
-    assert ending(timezone.now()) == []
+        assert select_token_by_key(fresh.key).get().context == row.context
+    assert list_expiring_grants(timezone.now()) == []
     # By its number, too, it is revoked by the key of its context.
     dms("cap", "revoke", str(rows[0].pk))
-    assert Signed.parse(rows[0].document).key in site_context().anchors.revoked
+    assert Signed.parse(rows[0].document).key in get_site_context().anchors.revoked
 
 
 def test_what_is_handed_on_outlasts_nothing_that_it_rests_on(dms: Dms) -> None:

@@ -10,7 +10,7 @@ import pytest
 from django.conf import settings
 
 from capabilities.key.rules import wallet_accounts
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Context
 from tests.support import ledger_cli
@@ -18,7 +18,7 @@ from tests.unit.dmsweb.conftest import Dms
 from tests.unit.node.doorway import house
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-FRIEND = did_of(PrivateKey.generate().public)
+FRIEND = encode_did_key(PrivateKey.generate().public)
 PEERS = "/dms/node/peers"
 
 
@@ -30,7 +30,7 @@ def dms(command: Dms, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
         monkeypatch.delenv(name, raising=False)
     with house():
         yield command
-    for file in settings.DMS_HOME.root.glob(f"{wallet_accounts.FILE}*"):
+    for file in settings.DMS_HOME.root.glob(f"{wallet_accounts.ALIASES_FILE}*"):
         file.unlink()
 
 
@@ -132,4 +132,4 @@ def test_aliases(dms: Dms) -> None:
     assert dms("key", "did", "ledger:work")["account"] == 2
     assert dms("key", "ledger-alias", "remove", "work")["removed"]
     assert dms("key", "ledger-alias", "remove", "work", code=1)["title"] == "ledger alias not found"
-    assert settings.DMS_HOME.path(wallet_accounts.FILE).stat().st_mode & 0o777 == 0o600
+    assert settings.DMS_HOME.path(wallet_accounts.ALIASES_FILE).stat().st_mode & 0o777 == 0o600

@@ -12,10 +12,10 @@ import pytest
 
 from capabilities.key.custody import node_key
 from capabilities.key.rules import keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.services import root_add
-from capabilities.token.rules.tokens import Token, issue
+from capabilities.services import add_root_anchor
+from capabilities.token.rules.tokens import Token, issue_token
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.common.signing import signed_envelope
 from dmsweb.cli.rights.key import key_path
@@ -61,8 +61,8 @@ def asked(session: Session, *held: Token, path: str = "/test/who", name: str = "
 
 
 def test_a_root_on_a_wallet(here: House, session: Session) -> None:
-    did = did_of(ledger_of(session, "ledger:1").public)
-    root_add(did)
+    did = encode_did_key(ledger_of(session, "ledger:1").public)
+    add_root_anchor(did)
     envelope = asked(session)
     assert envelope.sender.did == did
     assert envelope.sender.id_did != did
@@ -72,11 +72,11 @@ def test_a_root_on_a_wallet(here: House, session: Session) -> None:
 
 
 def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) -> None:
-    did = did_of(ledger_of(session, "ledger:1").public)
+    did = encode_did_key(ledger_of(session, "ledger:1").public)
     refused = content(receive(asked(session).to_json()))
     assert refused["status"] == 403
     until = time.time_ns() + DAY_NS
-    given = issue(
+    given = issue_token(
         node_key(), action="delegate", subject=did, capabilities=["/test/who"], expires_ns=until, depth=2
     )
     assert content(receive(asked(session, given).to_json())) == {"Text": did}
@@ -85,20 +85,20 @@ def test_what_was_given_to_a_wallet_goes_along(here: House, session: Session) ->
 
 def test_a_key_of_the_keystore_speaks_for_itself(here: House, session: Session) -> None:
     key = PrivateKey.generate()
-    root_add(did_of(key.public))
+    add_root_anchor(encode_did_key(key.public))
     path = key_path(session, "carol")
-    keystore.write(path, keystore.seal("carol", key, session.home.passphrase()))
+    keystore.write_keystore(path, keystore.seal_key("carol", key, session.home.passphrase()))
     try:
         envelope = asked(session, name="carol")
     finally:
         path.unlink()
-    assert envelope.sender.did == envelope.sender.id_did == did_of(key.public)
+    assert envelope.sender.did == envelope.sender.id_did == encode_did_key(key.public)
     assert envelope.expires_ns - time.time_ns() < 31 * NS
     assert content(receive(envelope.to_json())) == {"Text": envelope.sender.did}
 
 
 def test_what_the_wallet_signed_serves_nobody_else(here: House, session: Session) -> None:
-    root_add(did_of(ledger_of(session, "ledger:1").public))
+    add_root_anchor(encode_did_key(ledger_of(session, "ledger:1").public))
     good, thief = asked(session), PrivateKey.generate()
     stolen = replace(good, sender=replace(good.sender, public_key=thief.public), nonce=good.nonce + 1)
     assert content(receive(stolen.sign(thief).to_json()))["status"] == 403

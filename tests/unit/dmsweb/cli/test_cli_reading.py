@@ -7,7 +7,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.text import text_in
+from capabilities.rules.text import decode_text_file
 from deployments.rules.names import name_checked
 from dmsweb.cli.common.reading import read_text
 
@@ -19,7 +19,7 @@ LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0
     LINES, st.sampled_from(["\n", "\r\n", "\r"]), st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 )
 def test_the_lines_are_the_same_in_any_encoding_and_with_any_line_end(lines, end, encoding):
-    assert text_in(end.join(lines).encode(encoding)).split("\n") == lines
+    assert decode_text_file(end.join(lines).encode(encoding)).split("\n") == lines
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.parts import for_release

@@ -16,7 +16,7 @@ import uvicorn
 from django.utils import timezone
 
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from dmsweb.api.limits import body_of
@@ -67,10 +67,10 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
     settings: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     key = PrivateKey.generate()
-    custody.keep(key)
+    custody.cache_node_key(key)
     settings.DMS_TLS_SELF = True
     certificate_ensure(settings.DMS_HOME)
-    host = Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.NODE, name="host")
+    host = Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.NODE, name="host")
     node = Node.objects.create(
         identity=host, name="host", peer_id=key.public.peer_id(), cid=key.public.cid(), public_key=b"k"
     )
@@ -82,4 +82,4 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
             _, link, _ = worker_invite(call, name="two", lifetime=timedelta(hours=1))
             assert redeem(link.text(), print, settings.DMS_HOME) == Shared(**GIVEN, host_did=host.did)
     finally:
-        custody.forget()
+        custody.clear_key_cache()

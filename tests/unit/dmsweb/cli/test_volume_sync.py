@@ -10,7 +10,7 @@ from node.models import Volume
 
 
 def test_a_bare_name_never_means_the_volume_of_somebody_else(people, monkeypatch):
-    monkeypatch.setattr("deployments.storage.volume.selectors.sees_all", lambda identity: True)
+    monkeypatch.setattr("deployments.storage.volume.selectors.can_see_all_deployments", lambda identity: True)
     me = people.identity("charlie")
     bobs = Volume.objects.create(node=people.node, owner=people.identity("bob"), folder="b", name="data")
 

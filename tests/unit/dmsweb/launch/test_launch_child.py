@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.launch.processes.child import Child, Recipe
 from tests.support.services import wait_for
 

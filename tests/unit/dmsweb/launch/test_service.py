@@ -79,7 +79,7 @@ def test_a_site_with_postgresql_joins_no_other(home):
 def test_the_first_host_must_leave_before_its_removal_unless_it_is_the_last(home, monkeypatch, code, stays):
     membership.write(home, membership.Membership("peer"))
     places.UNIT.touch()
-    refused = Mock(returncode=1, stdout=json.dumps(Refusal(code, "it leads").problem()))
+    refused = Mock(returncode=1, stdout=json.dumps(Refusal(code, "it leads").to_problem()))
     monkeypatch.setattr(places, "as_user", lambda *_: refused)
     monkeypatch.setattr(installation, "_check", Mock())
     monkeypatch.setattr(installation, "unit", Mock())

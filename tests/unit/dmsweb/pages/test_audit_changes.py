@@ -11,14 +11,14 @@ from django.apps import apps
 from django.utils import timezone
 
 from capabilities.audit import recorder
-from capabilities.audit.recorder import Recorded, RecordedRows, recorded_models, recording
-from capabilities.audit.selectors import entries
-from capabilities.audit.services import seal_next, verify
+from capabilities.audit.recorder import Recorded, RecordedRows, list_recorded_models, record_changes
+from capabilities.audit.selectors import iter_audit_entries
+from capabilities.audit.services import seal_pending_entries, verify_audit_log
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, AuditSeal, Organisation, Team, Token
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import TokenList, issue
+from capabilities.token.rules.tokens import TokenList, issue_token
 from deployments.models import Deployment
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.cli.main import run
@@ -99,8 +99,8 @@ def does(people, path, name="alice", **payload):
 def test_every_model_is_recorded_or_on_the_list_of_those_that_need_not_be():
     for app, left_out in NOT_RECORDED.items():
         models = {model._meta.model_name: model for model in apps.get_app_config(app).get_models()}
-        assert {name for name, model in models.items() if model not in recorded_models()} == left_out
-    for model in recorded_models() - {User}:
+        assert {name for name, model in models.items() if model not in list_recorded_models()} == left_out
+    for model in list_recorded_models() - {User}:
         assert isinstance(model._default_manager.all(), RecordedRows), model
 
 
@@ -138,7 +138,7 @@ def test_secrets_never_stand_there(people):
     assert row.digest not in text
     (entry,) = [one for one in told if one["object"] == "apitoken"]
     assert entry["key"] == row.token_key
-    with recording() as noted:
+    with record_changes() as noted:
         people.bob.set_password("correct horse battery two")
         people.bob.save()
     assert noted.document() == []
@@ -155,14 +155,14 @@ def test_reading_is_not_recorded_and_nothing_is_outside_of_a_recorder(people, dj
     rows = Organisation.objects.filter(name="none")
     with django_assert_num_queries(1):
         rows.update(name="still none")
-    with recording(False) as noted:
+    with record_changes(False) as noted:
         Node.objects.update(drain_reason="x")
     assert noted.document() == []
-    assert recorder.taken() == []
+    assert recorder.pop_recorded_changes() == []
 
 
 def test_of_several_changes_the_first_before_and_the_last_after_count(people):
-    with recording() as noted:
+    with record_changes() as noted:
         lab = Organisation.objects.create(name="a")
         Organisation.objects.filter(pk=lab.pk).update(name="b")
         lab.refresh_from_db()
@@ -182,7 +182,7 @@ def test_of_several_changes_the_first_before_and_the_last_after_count(people):
 
 
 def test_too_much_is_cut_and_told(people, monkeypatch):
-    with recording() as noted:
+    with record_changes() as noted:
         Organisation.objects.bulk_create(
             Organisation(name=f"o{n}") for n in range(NUMBERS.audit_changes_max_rows + 9)
         )
@@ -192,48 +192,48 @@ def test_too_much_is_cut_and_told(people, monkeypatch):
 
 
 def test_a_command_line_notes_what_it_did_since_it_was_asked(people):
-    recorder.begin()
+    recorder.start_change_recording()
     try:
         Organisation.objects.create(name="by hand")
-        assert [one["after"]["name"] for one in recorder.taken()] == ["by hand"]
-        assert recorder.taken() == []
+        assert [one["after"]["name"] for one in recorder.pop_recorded_changes()] == ["by hand"]
+        assert recorder.pop_recorded_changes() == []
     finally:
-        recorder._at_work.set(None)
+        recorder._active_recorder.set(None)
 
 
 def test_changes_are_sealed_and_entries_of_before_verify_as_they_did(people):
     AuditEntry.objects.create(actor="did:x", path="/old", outcome="allowed", source="cli")
     does(people, DRAIN, Drain=True)
-    seal_next()
-    assert verify().faults == ()
+    seal_pending_entries()
+    assert verify_audit_log().faults == ()
     old, new = AuditEntry.objects.get(path="/old"), AuditEntry.objects.get(path=DRAIN)
     made_up: list[object] = [{"object": "node", "key": "1", "before": None, "after": {}}]
     for entry, forged in ((new, list[object]()), (old, made_up)):
         kept = entry.changes
         AuditEntry.objects.filter(pk=entry.pk).update(changes=forged)
-        assert [(fault.entry, fault.what) for fault in verify().faults] == [
+        assert [(fault.entry, fault.what) for fault in verify_audit_log().faults] == [
             (entry.pk, "the entry has been altered")
         ]
         AuditEntry.objects.filter(pk=entry.pk).update(changes=kept)
-    assert verify().faults == ()
+    assert verify_audit_log().faults == ()
 
 
 def test_the_newest_seals_are_verified_alone(people):
     for number in range(5):
         AuditEntry.objects.create(actor="did:x", path=f"/p{number}", outcome="allowed", source="cli")
-        seal_next()
-    assert verify(newest=2).seals == 2
-    assert verify(newest=99).seals == 5
+        seal_pending_entries()
+    assert verify_audit_log(newest=2).seals == 2
+    assert verify_audit_log(newest=99).seals == 5
     AuditEntry.objects.filter(path="/p0").update(path="/forged")
-    assert verify(newest=2).faults == ()
-    assert len(verify().faults) == 1
+    assert verify_audit_log(newest=2).faults == ()
+    assert len(verify_audit_log().faults) == 1
     AuditEntry.objects.filter(path="/p4").delete()
-    assert len(verify(newest=2).faults) == 1
+    assert len(verify_audit_log(newest=2).faults) == 1
 
 
 def test_the_page_shows_what_changed_and_verifies(people):
     does(people, DRAIN, Drain=True, Reason="new disks")
-    seal_next()
+    seal_pending_entries()
     client = people.client("alice")
     page = client.get("/audit/").content.decode()
     assert "<ins>new disks</ins>" in page
@@ -263,7 +263,7 @@ def test_rest_filters_as_the_command_line_does(people):
     assert found(who=people.identity("alice").did) == [DRAIN]
     assert found(since=timezone.now().isoformat()) == []
     assert len(found(until=timezone.now().isoformat())) == 2
-    assert [one["path"] for one in entries(about=str(people.node.pk))] == [DRAIN]
+    assert [one["path"] for one in iter_audit_entries(about=str(people.node.pk))] == [DRAIN]
     refused = client.get("/api/v1/audit/", {"since": "yesterday", "outcome": "luck"})
     assert refused.status_code == 400
     assert {error["path"] for error in refused.json()["errors"]} == {"since", "outcome"}
@@ -275,7 +275,7 @@ def test_anchors_of_one_call_are_told_apart(people):
     giver, node = PrivateKey.generate(), people.node.identity.did
     expires_ns = time.time_ns() + 10**15
     tokens = tuple(
-        issue(giver, action="delegate", subject=node, capabilities=(path,), expires_ns=expires_ns)
+        issue_token(giver, action="delegate", subject=node, capabilities=(path,), expires_ns=expires_ns)
         for path in ("/lab/a", "/lab/b", "/lab/c")
     )
     told = does(people, "/dms/cap/provide/anchor", Token=TokenList(tokens).document())
@@ -295,7 +295,7 @@ def test_a_granted_token_is_noted_by_its_paths(people):
     assert row["after"]["capabilities"] == ["/lab"]
     assert "document" not in row["after"]
     assert issubclass(Token, Recorded)
-    assert AuditSeal not in recorded_models()
+    assert AuditSeal not in list_recorded_models()
 
 
 def test_people_roles_and_teams_are_called_by_name(people):
@@ -316,7 +316,7 @@ def test_people_roles_and_teams_are_called_by_name(people):
         "role": "viewer"
     }
     assert rest["actor_name"] == "alice"
-    assert [one["path"] for one in entries(about="viewer")] == ["/dms/user/role"]
+    assert [one["path"] for one in iter_audit_entries(about="viewer")] == ["/dms/user/role"]
 
 
 def test_what_goes_is_called_as_it_was(people):
@@ -340,7 +340,7 @@ def test_what_goes_is_called_as_it_was(people):
 
 def test_names_are_asked_for_once_however_many_rows_there_are(people, django_assert_num_queries):
     lab = Organisation.objects.create(name="lab")
-    with recording() as noted:
+    with record_changes() as noted:
         Team.objects.bulk_create(Team(organisation=lab, name=f"t{number}") for number in range(20))
     with django_assert_num_queries(1):
         told = noted.document()
@@ -351,12 +351,12 @@ def test_names_are_asked_for_once_however_many_rows_there_are(people, django_ass
 def test_an_entry_of_an_earlier_release_stays_as_it_is(people):
     old = {"object": "roleholding", "key": "5", "before": {"role_id": 2}, "after": {"role_id": 1}}
     AuditEntry.objects.create(actor="did:x", path="/old", outcome="allowed", source="cli", changes=[old])
-    seal_next()
+    seal_pending_entries()
     page = people.client("alice").get("/audit/").content.decode()
     assert "roleholding 5 changed" in page
     assert "<dt>role id</dt><dd><del>2</del> <ins>1</ins></dd>" in page
     assert AuditEntry.objects.get(path="/old").changes == [old]
-    assert verify().faults == ()
+    assert verify_audit_log().faults == ()
 
 
 def test_every_behavior_that_changes_something_has_a_sentence():

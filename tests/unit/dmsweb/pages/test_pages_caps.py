@@ -11,14 +11,14 @@ from django.utils import timezone
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.anchor.contexts import anchors_add
-from capabilities.key.rules.did import did_of
+from capabilities.anchor.contexts import add_anchors
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor, Context, Token
 from capabilities.rules.refusal import Refusal
-from capabilities.services import delegate, grant, revoke
-from capabilities.token.rules.tokens import TokenList, issue
-from capabilities.token.services import renew
+from capabilities.services import delegate_capabilities, grant_capabilities, revoke_issued_token
+from capabilities.token.rules.tokens import TokenList, issue_token
+from capabilities.token.services import renew_grant
 from dmsweb.accounts.roles import role_assign, role_set
 from dmsweb.pages.rules import LONGEST_S, WIDTH, place
 from node.actors.invocation import invoke
@@ -34,9 +34,9 @@ URL, DO = "/capabilities/", "/capabilities/do/"
 @pytest.fixture
 def handed_on(people):
     """A token that the node gave to bob, one that bob handed on to charlie, and their rows."""
-    grant(people.node.identity, people.identity("bob").did, [PATH], 30 * DAY)
+    grant_capabilities(people.node.identity, people.identity("bob").did, [PATH], 30 * DAY)
     first = Token.objects.latest("pk")
-    delegate(people.identity("bob"), people.identity("charlie").did, [f"{PATH}/list"], 10 * DAY)
+    delegate_capabilities(people.identity("bob"), people.identity("charlie").did, [f"{PATH}/list"], 10 * DAY)
     return first, Token.objects.latest("pk")
 
 
@@ -70,7 +70,7 @@ def test_others_see_what_they_hold_and_what_they_handed_on(people, handed_on):
 
 def test_what_rests_on_what_is_revoked_is_void_and_hidden_unless_asked_for(people, handed_on):
     first, second = handed_on
-    revoke(first)
+    revoke_issued_token(first)
     client = people.client("alice")
     assert f'id="token-{first.pk}"' not in text(client.get(URL))
     page = text(client.get(URL, {"past": "1"}))
@@ -102,7 +102,7 @@ def test_what_a_role_or_a_link_gives_is_not_renewed_by_hand(people):
     bob = people.identity("bob")
     former = Token.objects.get(holding__identity=bob)
     role_assign(people.bob, "operator")
-    grant(people.node.identity, bob.did, [PATH], DAY, action="invoke")
+    grant_capabilities(people.node.identity, bob.did, [PATH], DAY, action="invoke")
     link, client = Token.objects.latest("pk"), people.client("alice")
     page = text(client.get(URL))
     present = Token.objects.get(holding__identity=bob)
@@ -110,7 +110,7 @@ def test_what_a_role_or_a_link_gives_is_not_renewed_by_hand(people):
         assert f'id="token-{row.pk}"' in page
         assert f'aria-label="Renew token {row.pk}"' not in page
         with pytest.raises(Refusal) as refused:
-            renew(Token.objects.get(pk=row.pk))
+            renew_grant(Token.objects.get(pk=row.pk))
         assert refused.value.code == "not_renewable"
     assert f'aria-label="Revoke token {former.pk}"' in page
 
@@ -174,7 +174,7 @@ def test_why_and_why_not(people, handed_on):
 
 
 def test_what_only_another_site_can_tell_is_no_yes(people):
-    own, stranger = people.node.identity.did, did_of(STRANGER.public)
+    own, stranger = people.node.identity.did, encode_did_key(STRANGER.public)
     asked = {"who": own, "can": "/public/hello", "on": stranger}
     page = text(people.client("alice").get(URL, asked))
     assert "<span>Unknown</span>" in page
@@ -184,14 +184,14 @@ def test_what_only_another_site_can_tell_is_no_yes(people):
 
 def test_what_was_allowed_until_it_was_revoked_is_told(people, handed_on):
     first, _ = handed_on
-    revoke(first)
+    revoke_issued_token(first)
     page = text(people.client("alice").get(URL, {"who": "bob", "can": PATH}))
     assert "the token that allowed it was revoked on" in page
 
 
 def test_anchors_are_shown_added_and_removed(people):
     client = people.client("alice")
-    token = issue(
+    token = issue_token(
         STRANGER,
         action="delegate",
         subject=people.node.identity.did,
@@ -203,7 +203,7 @@ def test_anchors_are_shown_added_and_removed(people):
     assert Anchor.objects.filter(kind="provide").count() == 1
     page = text(client.get(URL))
     assert "Remove the provide anchor" in page
-    assert did_of(STRANGER.public) in page
+    assert encode_did_key(STRANGER.public) in page
     broken = document.replace("/dms/node/deployment", "/dms")
     for wrong, word in ((broken, "signature"), ("{", "not a token"), ("[]", "JSON object")):
         answer = client.post(DO, {"do": "/dms/cap/provide/anchor", "token": wrong}, follow=True)
@@ -220,7 +220,7 @@ def test_what_another_site_gave_is_handed_on_and_mistakes_stand_at_their_fields(
     client, node = people.client("alice"), people.node.identity.did
     until = timezone.now() + 10 * DAY
     given, spent = (
-        issue(
+        issue_token(
             STRANGER,
             action="delegate",
             subject=node,
@@ -230,7 +230,7 @@ def test_what_another_site_gave_is_handed_on_and_mistakes_stand_at_their_fields(
         )
         for path, depth in ((PATH, 0), ("/lab/once", 1))
     )
-    anchors_add("dms", provide=(given, spent))
+    add_anchors("dms", provide=(given, spent))
     page = text(client.get(URL))
     assert page.count("Delegate</a>") == 1  # the other one may not be delegated
     page = text(client.get(URL, {"hand": given.key}))
@@ -263,14 +263,14 @@ def test_what_another_site_gave_is_handed_on_and_mistakes_stand_at_their_fields(
 
 def test_the_anchors_of_another_context_are_shown_to_a_root(people):
     Context.objects.create(name="org", did=people.identity("bob").did, key_name="org")
-    Anchor.objects.create(context="org", kind="root", key=did_of(STRANGER.public))
+    Anchor.objects.create(context="org", kind="root", key=encode_did_key(STRANGER.public))
     client = people.client("alice")
     assert "?of=org" in text(client.get(URL))
     Context.objects.create(name="empty", did=people.identity("charlie").did, key_name="empty")
     assert "This context has no anchors yet" in text(client.get(URL, {"of": "empty"}))
     page = text(client.get(URL, {"of": "org"}))
     assert "Anchors of org" in page
-    assert did_of(STRANGER.public) in page
+    assert encode_did_key(STRANGER.public) in page
     assert ">Anchors</h2>" in text(client.get(URL, {"of": "nothing"}))
 
 
@@ -288,7 +288,7 @@ def test_a_token_is_inspected(people, handed_on):
 
 def test_the_list_is_filtered_and_paged(people):
     for number in range(30):
-        grant(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
+        grant_capabilities(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
     client = people.client("alice")
     assert text(client.get(URL)).count('<li id="token-') == 25
     assert text(client.get(URL, {"page": "2"})).count('<li id="token-') >= 5
@@ -298,7 +298,7 @@ def test_the_list_is_filtered_and_paged(people):
 
 def test_reading_the_page_costs_the_same_for_one_token_and_for_many(people, django_assert_max_num_queries):
     for number in range(20):
-        grant(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
+        grant_capabilities(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
     client = people.client("alice")
     with django_assert_max_num_queries(46):
         client.get(URL)
@@ -321,7 +321,7 @@ def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPat
 
 
 def test_a_revocation_on_the_page_names_the_ways_that_stay_open(people, handed_on):
-    grant(people.node.identity, people.identity("bob").did, [f"{PATH}/<b>"], DAY)
+    grant_capabilities(people.node.identity, people.identity("bob").did, [f"{PATH}/<b>"], DAY)
     other = Token.objects.latest("pk")
     asked = {"do": "/dms/cap/revoke", "id": handed_on[0].pk}
     page = text(people.client("alice").post(DO, asked, follow=True))

@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from capabilities.key.rules.did import key_of
+from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from node.models import Peer
 from node.outside import OUTSIDE
@@ -49,7 +49,7 @@ def test_the_table_says_what_the_host_sees_of_each(people):
 
 def test_who_has_told_of_a_member_is_named_where_it_is_known(people):
     peers = sites_make(2)
-    first, second = (key_of(peer.did).peer_id() for peer in peers)
+    first, second = (decode_did_key(peer.did).peer_id() for peer in peers)
     stranger = PrivateKey.generate().public.peer_id()
     host = seen_of(peers)
     host.answers["members"][first]["evidence"] = f"{second} reports that it is there"
@@ -157,7 +157,7 @@ def test_who_is_banned_is_told_where_nobody_else_is_known(people):
     Peer.objects.all().delete()
     with host_sees(host):
         page = card(said(people.client("alice").get("/peers/")))
-    assert key_of(flooder.did).peer_id()[-6:] in page
+    assert decode_did_key(flooder.did).peer_id()[-6:] in page
     assert "its score is -2890" in page
 
 

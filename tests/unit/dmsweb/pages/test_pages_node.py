@@ -8,9 +8,9 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import grant
+from capabilities.services import grant_capabilities
 from dmsweb.accounts.token.services import token_create
 from node.machine.services.hardware import external_containers_record
 from node.models import (
@@ -240,7 +240,7 @@ def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people,
     given = {"database_url": "postgresql://x", "redis_url": "redis://y", "faults": [], "warnings": []}
     monkeypatch.setattr(OUTSIDE, "shared", lambda: given)
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
-    grant(people.node.identity, people.identity("bob").did, ["/dms/node"], timedelta(hours=1))
+    grant_capabilities(people.node.identity, people.identity("bob").did, ["/dms/node"], timedelta(hours=1))
     bob = people.client("bob")
     assert "Add a machine" not in bob.get("/nodes/").content.decode()
     assert bob.post("/nodes/invite/").status_code == 403

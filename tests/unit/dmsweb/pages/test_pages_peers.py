@@ -6,7 +6,7 @@ import pytest
 from django.test import Client
 
 from capabilities.models import Token
-from capabilities.services import revoke
+from capabilities.services import revoke_issued_token
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from node.models import Invitation, Peer
@@ -97,7 +97,7 @@ def test_jobs_say_who_runs_what_under_which_token_and_stop_it(people):
     assert f"token {token.pk}" in page
     assert "of-bob" not in said(people.client("charlie").get("/jobs/"))
     assert people.client("charlie").post(f"/jobs/{deployment.pk}/stop/").status_code == 404
-    revoke(token)
+    revoke_issued_token(token)
     assert "no valid token" in said(people.client("alice").get("/jobs/"))
     assert people.client("alice").post(f"/jobs/{deployment.pk}/stop/").status_code == 302
     assert Deployment.objects.get().stopping

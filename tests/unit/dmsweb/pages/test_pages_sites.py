@@ -16,11 +16,16 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.times import moment_of
-from capabilities.services import grant, identity_for_peer, root_add, root_remove
-from capabilities.token.rules.tokens import issue
+from capabilities.rules.times import ns_to_datetime
+from capabilities.services import (
+    add_root_anchor,
+    ensure_peer_identity,
+    grant_capabilities,
+    remove_root_anchor,
+)
+from capabilities.token.rules.tokens import issue_token
 from deployments.models import Deployment, Job, Part, Version
 from deployments.pages.rules.graph import Curve, Member, Vertex, Way, draw
 from deployments.remote.selectors import jobs
@@ -160,28 +165,28 @@ def test_a_job_is_not_deployed_again_by_its_provider(spread: Spread) -> None:
 def test_the_right_of_another_site_rests_on_what_it_was_given_for_jobs(
     spread: Spread, job: Deployment
 ) -> None:
-    owner = identity_for_peer(spread.peer.did)
+    owner = ensure_peer_identity(spread.peer.did)
     job.allocations.update(owner=owner)
     node = spread.people.node.identity
     assert jobs(spread.people.identity("alice"))[0].by == "no valid token"
-    grant(node, owner.did, ["/dms/deployment"], timedelta(hours=1))
+    grant_capabilities(node, owner.did, ["/dms/deployment"], timedelta(hours=1))
     (listed,) = jobs(spread.people.identity("alice"))
     assert listed.allowed and listed.by.startswith("token ")
 
 
 def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job: Deployment) -> None:
-    owner = identity_for_peer(spread.peer.did)
+    owner = ensure_peer_identity(spread.peer.did)
     key = PrivateKey.generate()
-    organisation = identity_for_peer(did_of(key.public), lambda _: "the institute")
+    organisation = ensure_peer_identity(encode_did_key(key.public), lambda _: "the institute")
     job.allocations.update(owner=owner)
     ends_ns = time.time_ns() + 3600 * 10**9
-    token = issue(key, action="delegate", subject=owner.did, capabilities=["/dms"], expires_ns=ends_ns)
-    ShownToken.objects.create(subject=owner.did, text=token.text(), expires_at=moment_of(ends_ns))
-    root_add(organisation.did)
+    token = issue_token(key, action="delegate", subject=owner.did, capabilities=["/dms"], expires_ns=ends_ns)
+    ShownToken.objects.create(subject=owner.did, text=token.text(), expires_at=ns_to_datetime(ends_ns))
+    add_root_anchor(organisation.did)
     (listed,) = jobs(spread.people.identity("alice"))
     assert listed.allowed
     assert listed.by == "a token from the institute, which came with the request"
-    root_remove(organisation.did)
+    remove_root_anchor(organisation.did)
     assert jobs(spread.people.identity("alice"))[0].by == "no valid token"
 
 

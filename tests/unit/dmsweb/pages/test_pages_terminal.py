@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Token
-from capabilities.services import revoke
+from capabilities.services import revoke_issued_token
 from deployments.access.exec.services import EXEC
 from deployments.models import Allocation
 from node.models import Node
@@ -52,7 +52,7 @@ def test_strangers_find_nothing_and_who_may_not_hears_which_capability_it_needs(
     deployment = path.partition("terminal")[0]
     assert path in people.client("bob").get(deployment).content.decode()
     for token in Token.objects.filter(subject=people.identity("bob").did):
-        revoke(token)
+        revoke_issued_token(token)
     answer = people.client("bob").get(path.replace("bob/of-bob", Allocation.objects.get().deployment_id))
     assert answer.status_code == 403
     assert EXEC in answer.content.decode()

@@ -17,9 +17,9 @@ from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Token
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import grant
+from capabilities.services import grant_capabilities
 from deployments.access.browse import answers
 from deployments.access.open.visits import address_of, visit_ask, visit_enter
 from deployments.billing.cost.views import tables
@@ -308,7 +308,7 @@ async def test_a_revoked_service_token_ends_its_connections(people: Any) -> None
 
 def volume_ticket(people: Any, site: Identity) -> str:
     """Return the path of the socket for the files of a volume that another site has here."""
-    grant(people.node.identity, site.did, [stored.FILES], timedelta(days=1))
+    grant_capabilities(people.node.identity, site.did, [stored.FILES], timedelta(days=1))
     volume_mounted(people.node, owner=site, folder="f", name="data", now=timezone.now())
     asked = {"Peer": people.node.peer_id, "Name": "data", "Files": "read", "Command": ["/a"]}
     caller = Identity.objects.get(pk=site.pk)

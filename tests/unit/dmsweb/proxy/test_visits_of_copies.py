@@ -14,7 +14,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open.selectors import publications_of
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, WebAddress

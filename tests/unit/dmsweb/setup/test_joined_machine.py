@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from dmsweb.setup.worker_node import _node
@@ -17,9 +17,9 @@ def test_the_name_of_another_sites_node_is_taken(monkeypatch: pytest.MonkeyPatch
     node_of(site_known(), "lab")
     key = PrivateKey.generate()
     with pytest.raises(Refusal, match="the name lab is taken by a node of another site") as refused:
-        _node(key, "lab", did_of(key.public))
+        _node(key, "lab", encode_did_key(key.public))
     assert refused.value.code == "name_taken"
     # What nobody chose gives way.
     monkeypatch.setattr("socket.gethostname", lambda: "lab")
-    joined = _node(key, "", did_of(key.public))
+    joined = _node(key, "", encode_did_key(key.public))
     assert (joined.name, joined.hostname) == (f"lab-{joined.peer_id[-8:]}", "lab")

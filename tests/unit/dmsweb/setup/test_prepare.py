@@ -12,10 +12,10 @@ from django.conf import settings
 from capabilities import selectors
 from capabilities.key import custody
 from capabilities.key.rules import keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user, is_root
+from capabilities.services import ensure_user_identity, is_root
 from dmsweb.accounts.models import User
 from dmsweb.database import schema
 from dmsweb.launch.service import site_data
@@ -27,23 +27,23 @@ pytestmark = [pytest.mark.slow, pytest.mark.django_db(databases=["default", "non
 
 
 def test_everything_is_made_once_and_kept_private() -> None:
-    selectors.forget()
+    selectors.clear_context_cache()
     first = prepare(lambda text: None)
     node = Node.objects.get()
     key = custody.node_key()
     assert key.public.type == KeyType.Ed25519
     assert uuid.UUID(str(node.pk))
-    assert (first.did, first.peer_id) == (did_of(key.public), key.public.peer_id())
+    assert (first.did, first.peer_id) == (encode_did_key(key.public), key.public.peer_id())
     assert (node.identity.did, node.peer_id, node.cid) == (first.did, first.peer_id, key.public.cid())
     assert first.keys == {"dms": key.marshal().hex()}
-    document = keystore.read(settings.DMS_HOME.path("key", "dms.json"))
+    document = keystore.read_keystore(settings.DMS_HOME.path("key", "dms.json"))
     assert (document["id"], document["version"], document["crypto"]["kdfparams"]["n"]) == (
         "dms",
         3,
         keystore.RANDOM_N,
     )
     admin = User.objects.get(username="admin")
-    assert is_root(identity_for_user(admin))
+    assert is_root(ensure_user_identity(admin))
     assert first.admin_password
     assert admin.check_password(first.admin_password)
     for name in ("secrets/passphrase", "secrets/site", "secrets/cli-token", "key/dms.json"):
@@ -58,7 +58,7 @@ def test_everything_is_made_once_and_kept_private() -> None:
 
 
 def test_a_first_host_that_has_left_changes_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    selectors.forget()
+    selectors.clear_context_cache()
     prepare(lambda text: None)
     Node.objects.update(release="of the leader")
     for module in (hosts, upgrade):

@@ -27,14 +27,14 @@ def hints(messages):
 @with_tables
 def test_the_checks_lead_from_an_empty_database_to_a_running_site(settings, monkeypatch, redis_url):
     settings.REDIS_URL = redis_url
-    selectors.forget()
+    selectors.clear_context_cache()
     assert hints(checks.site()) == {"W001": "run python manage.py migrate"}
     prepare(lambda text: None, admin=False)
     assert hints(checks.site()) == {"W002": "run celery -A dmsweb worker --beat"}
     Node.objects.update(last_seen_at=timezone.now())
     assert hints(checks.site()) == {"W003": "run celery -A dmsweb beat"}
     monkeypatch.setenv("DMS_PASSPHRASE", "another one")
-    custody.forget()
+    custody.clear_key_cache()
     assert "passphrase" in hints(checks.site())["E001"]
 
 

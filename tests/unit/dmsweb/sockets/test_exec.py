@@ -17,10 +17,10 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry, Token
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import revoke
+from capabilities.services import revoke_issued_token
 from deployments.access.exec import services as execs
 from deployments.access.exec.rules import SshCommand
 from deployments.access.exec.services import EXEC
@@ -180,7 +180,7 @@ async def test_the_door_refuses_by_name(people, source):
         Allocation.objects.update(status="pending")
         assert refusal_of(people, allocation, "bob").code == "allocation_not_running"
         for token in Token.objects.filter(subject=people.identity("bob").did):
-            revoke(token)
+            revoke_issued_token(token)
         refusal = refusal_of(people, allocation, "bob")
         assert (refusal.status, refusal.members["capability"]) == (403, EXEC)
         refused = AuditEntry.objects.filter(path=EXEC, outcome="refused")
@@ -382,7 +382,7 @@ def log_out(people, client):
 
 def withdraw(people, client):
     for token in Token.objects.filter(subject=people.identity("bob").did):
-        revoke(token)
+        revoke_issued_token(token)
 
 
 def deactivate(people, client):

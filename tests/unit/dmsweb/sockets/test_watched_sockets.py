@@ -10,7 +10,7 @@ from channels.layers import get_channel_layer
 from django.contrib.sessions.models import Session
 from django.test import Client
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import password_set, user_switch
 from dmsweb.accounts.token.services import token_create, token_revoke

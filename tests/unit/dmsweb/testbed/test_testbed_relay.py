@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from dmsweb.testbed.relay import Relay
 
 A, B, C = (socket.inet_aton(f"10.64.0.{number}") for number in (1, 2, 3))

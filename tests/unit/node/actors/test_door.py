@@ -8,7 +8,7 @@ import pytest
 
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
-from capabilities.services import grant, revoke, root_remove
+from capabilities.services import grant_capabilities, remove_root_anchor, revoke_issued_token
 from node.actors.dispatch import LIMITER
 from node.actors.invocation import invoke, may
 from node.actors.rules.limits import Limits
@@ -44,7 +44,7 @@ def test_others_need_a_token_and_are_told_which(here):
     refusal = refused(here, here.person)
     assert refusal.code == "not_authorized"
     assert refusal.status == 403
-    assert refusal.problem()["capability"] == "/test/echo"
+    assert refusal.to_problem()["capability"] == "/test/echo"
     assert "/test/echo" in refusal.detail
     assert "/test/echo" in refusal.hint
     assert not may(here.person, "/test/echo")
@@ -53,20 +53,20 @@ def test_others_need_a_token_and_are_told_which(here):
 
 
 def test_a_granted_token_opens_and_its_revocation_closes_at_once(here):
-    grant(here.node.identity, here.person.did, ["/test"], timedelta(hours=1))
+    grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(hours=1))
     assert ask(here, here.person).wire() == {"Text": "a"}
-    revoke(Token.objects.get(owner=here.person, capabilities=["/test"]))
+    revoke_issued_token(Token.objects.get(owner=here.person, capabilities=["/test"]))
     assert refused(here, here.person).code == "not_authorized"
 
 
 def test_an_expired_token_opens_nothing(here):
-    grant(here.node.identity, here.person.did, ["/test"], timedelta(seconds=-1))
+    grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(seconds=-1))
     assert refused(here, here.person).code == "not_authorized"
 
 
 def test_a_root_taken_away_is_no_root_any_more(here):
     assert may(here.root, "/dms/anything")
-    root_remove(here.root.did)
+    remove_root_anchor(here.root.did)
     assert not may(here.root, "/dms/anything")
 
 
@@ -88,7 +88,7 @@ def test_every_bad_field_is_named_at_once(here):
     refusal = refused(here, here.root, payload={"Times": 99, "Colour": "red"})
     assert refusal.code == "invalid_request"
     assert refusal.status == 400
-    found = {error["path"]: error for error in refusal.problem()["errors"]}
+    found = {error["path"]: error for error in refusal.to_problem()["errors"]}
     assert set(found) == {"Text", "Times", "Colour"}
     assert "Text" in found["Colour"]["hint"]
     assert found["Times"]["available"] == "99"
@@ -103,8 +103,8 @@ def test_a_fault_of_ours_says_nothing_but_a_request_id(here, caplog):
     refusal = refused(here, here.root, "/test/breaks")
     assert refusal.code == "internal_error"
     assert refusal.status == 500
-    request_id = refusal.problem()["request_id"]
-    assert "secret of the implementation" not in str(refusal.problem())
+    request_id = refusal.to_problem()["request_id"]
+    assert "secret of the implementation" not in str(refusal.to_problem())
     assert request_id in caplog.text
     assert "ZeroDivisionError" in caplog.text
     assert AuditEntry.objects.get(outcome="failed").path == "/test/breaks"

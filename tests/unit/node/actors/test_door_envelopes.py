@@ -14,7 +14,7 @@ from django.db import connections
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity, Token
 from capabilities.rules.refusal import Refusal
-from capabilities.services import grant, revoke, root_add
+from capabilities.services import add_root_anchor, grant_capabilities, revoke_issued_token
 from capabilities.token.rules.tokens import TokenList
 from node.actors import actor
 from node.actors.dispatch import LIMITER
@@ -50,7 +50,7 @@ def plainly(data, code):
     """Return the refusal of what has no sender who could be answered."""
     with pytest.raises(Refusal) as caught:
         receive(data)
-    assert caught.value.code == code, caught.value.problem()
+    assert caught.value.code == code, caught.value.to_problem()
     return caught.value
 
 
@@ -90,19 +90,19 @@ def test_a_chain_anchored_at_the_node_opens(here):
 
 def test_a_token_issued_by_the_site_need_not_travel(here):
     sender = Sender()
-    grant(here.node.identity, sender.did, ["/test"], timedelta(hours=1))
+    grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1))
     assert content(send(sender.message(here.handle, "/test/who", {}))) == {"Text": sender.did}
-    revoke(Token.objects.get(owner__did=sender.did))
+    revoke_issued_token(Token.objects.get(owner__did=sender.did))
     problem(sender.message(here.handle, "/test/who", {}), "not_authorized")
 
 
 def test_a_revoked_token_that_travels_opens_nothing(here):
     sender = Sender()
-    token = grant(here.node.identity, sender.did, ["/test"], timedelta(hours=1), action="invoke")
+    token = grant_capabilities(here.node.identity, sender.did, ["/test"], timedelta(hours=1), action="invoke")
     blob = b'{"tok":[' + token.text().encode() + b"]}"
     stranger_copy = sender.message(here.handle, "/test/who", {}, capabilities=blob)
     assert content(send(stranger_copy)) == {"Text": sender.did}
-    revoke(Token.objects.get(owner__did=sender.did))
+    revoke_issued_token(Token.objects.get(owner__did=sender.did))
     document = problem(sender.message(here.handle, "/test/who", {}, capabilities=blob), "not_authorized")
     assert "revoked" in document["detail"]
 
@@ -110,7 +110,7 @@ def test_a_revoked_token_that_travels_opens_nothing(here):
 def test_an_id_speaks_for_a_did_by_a_token_made_for_this_node(here):
     owner, sender = PrivateKey.generate(), Sender()
     root = Sender(key=owner)
-    root_add(root.did)
+    add_root_anchor(root.did)
     claimed = Handle(sender.key.public, root.did, sender.key.public.peer_id(), "user-1")
     good = sender.token(owner, "/test/who", audience=here.node.identity.did)
     reply = send(sender.message(here.handle, "/test/who", {}, capabilities=good, sender=claimed))
@@ -331,12 +331,12 @@ def test_broadcasts_need_their_topic_and_a_broadcast_token(here):
 
 def test_a_grant_for_one_topic_is_none_for_another(here):
     sender, on = Sender(), {"topic": "/test/topic"}
-    grant(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/other"])
+    grant_capabilities(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/other"])
     problem(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on), "not_authorized")
     assert content(send(sender.message(here.handle, "/broadcast/heard", {"Text": "x"}, **on))) == {
         "Text": "x"
     }
-    grant(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/test"])
+    grant_capabilities(here.node.identity, sender.did, ["/broadcast"], timedelta(hours=1), topics=["/test"])
     assert content(send(sender.message(None, "/broadcast/heard", {"Text": "x"}, **on))) == {"Text": "x"}
 
 

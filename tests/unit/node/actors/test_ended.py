@@ -14,7 +14,7 @@ from capabilities.anchor import contexts
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import Token, issue
+from capabilities.token.rules.tokens import Token, issue_token
 from node.actors import invocation
 from node.actors.rules.handle import Handle
 from node.models import Peer
@@ -32,7 +32,7 @@ HOUR_NS = 3600 * 10**9
 
 def given(by: Other, to: Other, chain: Token | None = None) -> Token:
     """Return what a site lets another do in its network."""
-    return issue(
+    return issue_token(
         by.key,
         action="delegate",
         subject=to.did,
@@ -118,13 +118,13 @@ def test_what_a_third_site_gave_does_not_let_an_ended_one_in(here: House, common
 
 def test_an_ended_root_is_none_any_more_and_comes_back_as_none(here: House) -> None:
     gone = Other()
-    services.root_add(gone.did)
+    services.add_root_anchor(gone.did)
     accepting(here, invited(here), gone)
     assert allowed(here, gone)
     invoke(here.root, END, DID=gone.did)
     assert not allowed(here, gone)
     for give in (
-        lambda: contexts.anchors_add("dms", roots=[gone.did]),
+        lambda: contexts.add_anchors("dms", roots=[gone.did]),
         lambda: invoke(here.root, "/dms/cap/grant", Subject=gone.did, Capabilities=["/test"]),
     ):
         with pytest.raises(Refusal, match="until it is invited again"):

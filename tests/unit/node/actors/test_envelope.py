@@ -249,6 +249,6 @@ def test_payloads() -> None:
 def test_faults_are_problems() -> None:
     with pytest.raises(Refusal) as caught:
         hello().verify()
-    problem = caught.value.problem()
+    problem = caught.value.to_problem()
     assert problem["type"] == "urn:dms:problem:signature_verification_failed"
     assert problem["hint"]

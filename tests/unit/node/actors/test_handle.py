@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.key.rules.did import DidFault, did_of
-from capabilities.key.rules.keys import KeyFault, KeyType, PrivateKey, PublicKey
+from capabilities.key.rules.did import InvalidDidError, encode_did_key
+from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import EMPTY, Handle, HandleFault
 
 KEY = PublicKey(KeyType.Ed25519, bytes(range(32)))
-DID = did_of(KEY)
+DID = encode_did_key(KEY)
 PUB = "BAAREIAAAEBAGBAFAYDQQCIKBMGA2DQPCAIREEYUCULBOGAZDINRYHI6D4======"
 KEYS = st.sampled_from([KEY, PrivateKey.generate(KeyType.Secp256k1).public, PrivateKey.generate().public])
 HANDLES = st.builds(
@@ -61,7 +61,7 @@ def test_the_text_form() -> None:
     for text in ("", "x", "[]", f"{DID}@h:i", "a[b]@h"):
         with pytest.raises(HandleFault):
             Handle.from_text(text)
-    with pytest.raises(DidFault):
+    with pytest.raises(InvalidDidError):
         Handle.from_text(f"did:web:x[{DID}]@h:i")
 
 
@@ -69,11 +69,11 @@ def test_the_text_form() -> None:
 def test_from_a_did_or_a_peer_id(kind: KeyType) -> None:
     key = PrivateKey.generate(kind).public
     handle = Handle.of_key(key)
-    assert (handle.did, handle.host, handle.inbox) == (did_of(key), key.peer_id(), "root")
+    assert (handle.did, handle.host, handle.inbox) == (encode_did_key(key), key.peer_id(), "root")
     assert Handle.of_did(handle.did) == Handle.of_peer_id(handle.host) == handle
-    with pytest.raises(DidFault):
+    with pytest.raises(InvalidDidError):
         Handle.of_did("did:web:example.org")
-    with pytest.raises(KeyFault):
+    with pytest.raises(InvalidKeyError):
         Handle.of_peer_id("QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N")
 
 
@@ -82,7 +82,7 @@ def test_wallet_keys_are_no_actors() -> None:
     with pytest.raises(HandleFault):
         Handle(wallet)
     with pytest.raises(HandleFault):
-        Handle.of_did(did_of(wallet))
+        Handle.of_did(encode_did_key(wallet))
 
 
 @pytest.mark.parametrize(

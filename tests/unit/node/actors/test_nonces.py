@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 from django.db import connections, router
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors import nonces
 from node.actors.rules.handle import Handle

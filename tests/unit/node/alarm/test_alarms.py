@@ -12,8 +12,8 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities import services
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
-from capabilities.rules.numbers import NUMBERS
 from node.alarm import services as alarms
 from node.alarm.rules import Validity, disk_percent
 from node.firewall.rules.egress import Proof
@@ -150,7 +150,7 @@ def test_the_own_certificate_is_read_from_its_file(tmp_path: Path) -> None:
 
 
 def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:
-    services.grant(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
+    services.grant_capabilities(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
     for days, expected in ((80, 0), (90, 1), (91, 0)):
         alarms.grants_tell(timezone.now() + timedelta(days=days))
         assert len(told(here)) == expected

@@ -40,7 +40,7 @@ def test_an_address_is_read_in_restics_notation(text):
 def test_another_address_is_refused_without_being_quoted(text):
     with pytest.raises(Refusal) as refused:
         address_of(text)
-    assert "hidden" not in str(refused.value.problem()) and "s3:https://HOST/BUCKET" in refused.value.hint
+    assert "hidden" not in str(refused.value.to_problem()) and "s3:https://HOST/BUCKET" in refused.value.hint
 
 
 def test_no_address_brings_an_option_or_a_command_to_ssh():

@@ -14,18 +14,26 @@ from django.utils import timezone
 
 from capabilities import selectors, services
 from capabilities.anchor import contexts
-from capabilities.anchor.rules.context import permits
-from capabilities.key.custody import key_path, passphrase
+from capabilities.anchor.rules.context import decide_access
+from capabilities.key.custody import get_keystore_path, read_keystore_passphrase
 from capabilities.key.rules import keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.api_scope import Scope
+from capabilities.token.rules.api_scope import ApiTokenScope
 from capabilities.token.rules.chains import ChainCache
-from capabilities.token.rules.tokens import Token, TokenFault, TokenList, issue, revoke, verify, waive
-from capabilities.token.services import renew
+from capabilities.token.rules.tokens import (
+    Token,
+    TokenError,
+    TokenList,
+    issue_revocation,
+    issue_token,
+    issue_waiver,
+    verify_token,
+)
+from capabilities.token.services import renew_grant
 from node.actors import invocation
 from tests.unit.node.doorway import House, house
 
@@ -51,7 +59,7 @@ def listed(*found: Token) -> dict[str, Any]:
 
 def signed(key: PrivateKey, subject: str, *paths: str, **more: Any) -> Token:
     more.setdefault("expires_ns", time.time_ns() + HOUR_NS)
-    return issue(key, action="delegate", subject=subject, capabilities=paths, **more)
+    return issue_token(key, action="delegate", subject=subject, capabilities=paths, **more)
 
 
 def refused(invoker: Identity, path: str, **request: Any) -> Refusal:
@@ -61,12 +69,12 @@ def refused(invoker: Identity, path: str, **request: Any) -> Refusal:
 
 
 def test_anchors_are_all_or_nothing_and_a_message_never_adds_a_root(here: House) -> None:
-    good = signed(here.key, did_of(ORG.public), PEERS)
+    good = signed(here.key, encode_did_key(ORG.public), PEERS)
     given = signed(ORG, here.node.identity.did, "/dms")
     altered = replace(given, capabilities=("/",))
     fault = refused(here.root, "/dms/cap/anchor", Require=listed(good), Provide=listed(altered))
     assert "signature" in fault.detail
-    root = refused(here.root, "/dms/cap/anchor", Root=[{"uri": did_of(EVE.public)}])
+    root = refused(here.root, "/dms/cap/anchor", Root=[{"uri": encode_did_key(EVE.public)}])
     assert (root.code, root.status, root.reasons[0].path) == ("root_not_by_message", 403, "Root")
     roots = set(Anchor.objects.values_list("kind", flat=True))
     assert roots == {"root"}
@@ -82,31 +90,33 @@ def test_anchors_are_all_or_nothing_and_a_message_never_adds_a_root(here: House)
 
 
 def test_a_revocation_ends_what_rests_on_it_at_once(here: House) -> None:
-    trusted = signed(here.key, did_of(ORG.public), "/dms", expires_ns=time.time_ns() + 2 * HOUR_NS)
+    trusted = signed(here.key, encode_did_key(ORG.public), "/dms", expires_ns=time.time_ns() + 2 * HOUR_NS)
     call(here.root, "/dms/cap/require/anchor", Token=listed(trusted))
-    given = signed(ORG, did_of(EVE.public), "/dms/node")
+    given = signed(ORG, encode_did_key(EVE.public), "/dms/node")
     derived = signed(EVE, here.person.did, PEERS, chain=given, expires_ns=given.expires_ns)
-    context = selectors.site_context()
-    assert permits(context, here.person.did, PEERS, [derived], time.time_ns()).allowed
-    revocation = revoke(ORG, given)
+    context = selectors.get_site_context()
+    assert decide_access(context, here.person.did, PEERS, [derived], time.time_ns()).allowed
+    revocation = issue_revocation(ORG, given)
     call(here.root, "/dms/cap/revoke/anchor", Token=listed(revocation))
-    context = selectors.site_context()
-    decision = permits(context, here.person.did, PEERS, [derived], time.time_ns())
+    context = selectors.get_site_context()
+    decision = decide_access(context, here.person.did, PEERS, [derived], time.time_ns())
     assert not decision.allowed
     assert "revoked" in decision.why
-    foreign = replace(revocation, issuer=did_of(EVE.public))
+    foreign = replace(revocation, issuer=encode_did_key(EVE.public))
     assert "signature" in refused(here.root, "/dms/cap/revoke/anchor", Token=listed(foreign)).detail
 
 
 def test_a_holder_gives_a_right_up_and_what_rests_on_it_ends(here: House) -> None:
-    services.grant(here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1))
+    services.grant_capabilities(
+        here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1)
+    )
     row = TokenRow.objects.latest("pk")
-    call(here.person, "/dms/cap/delegate", Subject=did_of(EVE.public), Capabilities=[PEERS])
-    eve = services.identity_for_peer(did_of(EVE.public))
+    call(here.person, "/dms/cap/delegate", Subject=encode_did_key(EVE.public), Capabilities=[PEERS])
+    eve = services.ensure_peer_identity(encode_did_key(EVE.public))
     assert refused(here.root, "/dms/cap/waive", ID=row.pk).status == 404
-    (waiver,) = TokenList.of_document(call(here.person, "/dms/cap/waive", ID=row.pk)["Token"]).tokens
+    (waiver,) = TokenList.from_document(call(here.person, "/dms/cap/waive", ID=row.pk)["Token"]).tokens
     # Other releases take it for the revocation of a token that nobody issued.
-    verify(waiver, now_ns=time.time_ns())
+    verify_token(waiver, now_ns=time.time_ns())
     assert (waiver.action, waiver.issuer, waiver.subject) == ("revoke", row.subject, row.issuer)
     assert not TokenRow.objects.filter(issuer=waiver.issuer, subject=waiver.subject).exists()
     assert not services.authorize(here.person, PEERS).allowed
@@ -119,21 +129,25 @@ def test_what_another_site_gave_is_given_up_and_a_waiver_counts_wherever_it_arri
     given = signed(ORG, here.node.identity.did, "/dms/node")
     call(here.root, "/dms/cap/provide/anchor", Token=listed(given))
     call(here.root, "/dms/cap/waive", Key=given.key)
-    assert not selectors.site_context().anchors.provide
+    assert not selectors.get_site_context().anchors.provide
     assert "given up" in refused(here.root, "/dms/cap/provide/anchor", Token=listed(given)).detail
     # Another site gives up what this one granted to it.
-    token = services.grant(here.node.identity, did_of(EVE.public), [PEERS], timedelta(days=1))
-    with pytest.raises(TokenFault, match="who holds the token"):
-        waive(ORG, token)
-    eve = services.identity_for_peer(did_of(EVE.public))
+    token = services.grant_capabilities(
+        here.node.identity, encode_did_key(EVE.public), [PEERS], timedelta(days=1)
+    )
+    with pytest.raises(TokenError, match="who holds the token"):
+        issue_waiver(ORG, token)
+    eve = services.ensure_peer_identity(encode_did_key(EVE.public))
     assert services.authorize(eve, PEERS).allowed
-    call(here.root, "/dms/cap/revoke/broadcast", Token=listed(waive(EVE, token)))
+    call(here.root, "/dms/cap/revoke/broadcast", Token=listed(issue_waiver(EVE, token)))
     assert not services.authorize(eve, PEERS).allowed
 
 
 def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_they_hold(here: House) -> None:
-    subject = did_of(EVE.public)
-    services.grant(here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1))
+    subject = encode_did_key(EVE.public)
+    services.grant_capabilities(
+        here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1)
+    )
     assert refused(here.person, "/dms/cap/grant", Subject=subject, Capabilities=["/"]).status == 403
     too_much = refused(here.person, "/dms/cap/delegate", Subject=subject, Capabilities=["/dms"])
     assert too_much.code == "not_authorized"
@@ -141,11 +155,11 @@ def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_they_h
     made = call(
         here.person, "/dms/cap/delegate", Subject=subject, Capabilities=[PEERS], LifetimeSeconds=10**9
     )
-    (token,) = TokenList.of_document(made["Token"]).tokens
+    (token,) = TokenList.from_document(made["Token"]).tokens
     assert token.issuer == here.person.did
     assert token.chain is not None
     assert token.expires_ns <= token.chain.expires_ns
-    eve = services.identity_for_peer(subject)
+    eve = services.ensure_peer_identity(subject)
     assert services.authorize(eve, f"{PEERS}/list").allowed
     assert not services.authorize(eve, "/dms/node/hardware").allowed
     # To trust somebody for what one may not do would be a way to do it.
@@ -159,51 +173,53 @@ def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_they_h
 
 
 def test_a_root_hands_on_what_another_site_gave_to_the_node(here: House) -> None:
-    subject, node = did_of(EVE.public), here.node.identity.did
-    given = signed(ORG, node, "/dms/node", audience=did_of(ORG.public))
+    subject, node = encode_did_key(EVE.public), here.node.identity.did
+    given = signed(ORG, node, "/dms/node", audience=encode_did_key(ORG.public))
     wide = signed(ORG, node, "/dms/node", "/dms/deployment")
     call(here.root, "/dms/cap/provide/anchor", Token=listed(given, wide))
     asked = {"Subject": subject, "Capabilities": [PEERS], "Anchor": wide.key}
     made = call(here.root, "/dms/cap/delegate", **asked, Depth=1)
-    (token,) = TokenList.of_document(made["Token"]).tokens
-    verify(token, now_ns=time.time_ns())
+    (token,) = TokenList.from_document(made["Token"]).tokens
+    verify_token(token, now_ns=time.time_ns())
     assert (token.issuer, token.subject, token.chain, token.depth) == (node, subject, wide, 1)
     assert token.expires_ns == wide.expires_ns
     row = TokenRow.objects.get(subject=subject)
     with pytest.raises(Refusal, match="none of these lasts longer"):
-        renew(row)
+        renew_grant(row)
     # It is taken back here like any other.
     call(here.root, "/dms/cap/revoke", ID=row.pk)
-    assert token.key in selectors.site_context().anchors.revoked
+    assert token.key in selectors.get_site_context().anchors.revoked
 
     fault = refused(
         here.root, "/dms/cap/delegate", **asked | {"Capabilities": [PEERS, "/x"]}, LifetimeSeconds=7200
     )
     assert [reason.path for reason in fault.reasons] == ["LifetimeSeconds", "Capabilities"]
     assert refused(here.root, "/dms/cap/delegate", **asked | {"Anchor": "a#b#c"}).status == 404
-    services.grant(here.node.identity, here.person.did, ["/dms"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, ["/dms"], timedelta(days=1))
     assert refused(here.person, "/dms/cap/delegate", **asked).status == 403
     # What is for use at one site alone stays so: it is listed, and lets nobody in here.
     made = call(here.root, "/dms/cap/delegate", **asked | {"Anchor": given.key})
-    assert TokenList.of_document(made["Token"]).tokens[0].audience == given.audience
+    assert TokenList.from_document(made["Token"]).tokens[0].audience == given.audience
     kept = TokenRow.objects.filter(subject=subject).order_by("pk")
     assert list(kept.values_list("context", flat=True)) == ["dms", "dms"]
 
 
 def test_an_api_token_hands_on_no_more_than_it_lets_through(here: House) -> None:
-    services.grant(here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=9))
+    services.grant_capabilities(
+        here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=9)
+    )
     until = timezone.now() + timedelta(hours=1)
-    person = services.narrowed(here.person, Scope(("/dms/cap/delegate", PEERS), until=until))
-    asked = {"Subject": did_of(EVE.public), "LifetimeSeconds": 86_400.0}
+    person = services.apply_api_scope(here.person, ApiTokenScope(("/dms/cap/delegate", PEERS), until=until))
+    asked = {"Subject": encode_did_key(EVE.public), "LifetimeSeconds": 86_400.0}
     fault = refused(person, "/dms/cap/delegate", Capabilities=["/dms/node/hardware"], **asked)
     assert "the API token in use covers only" in fault.detail
     made = call(person, "/dms/cap/delegate", Capabilities=[PEERS], **asked)
-    (token,) = TokenList.of_document(made["Token"]).tokens
+    (token,) = TokenList.from_document(made["Token"]).tokens
     assert token.expires_ns <= until.timestamp() * 10**9
 
 
 def test_why_not_is_answered_with_a_command_that_helps(here: House) -> None:
-    eve = did_of(EVE.public)
+    eve = encode_did_key(EVE.public)
     asked = {"Who": eve, "Can": PEERS}
     no = call(here.root, "/dms/cap/check", **asked)
     assert not no["Allowed"]
@@ -213,7 +229,7 @@ def test_why_not_is_answered_with_a_command_that_helps(here: House) -> None:
     assert yes["Allowed"]
     assert [link["holds"] for link in yes["Chain"]] == [True]
     assert yes["Chain"][0]["depth"] == 3
-    services.grant(here.node.identity, here.person.did, ["/dms/cap"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, ["/dms/cap"], timedelta(days=1))
     assert refused(here.person, "/dms/cap/check", **asked).hint.endswith(here.person.did)
     assert call(here.person, "/dms/cap/check", Who=here.person.did, Can="/dms/cap/list")["Allowed"]
     assert refused(here.root, "/dms/cap/check", Who="did:key:zz", Can=PEERS).reasons[0].path == "Who"
@@ -223,15 +239,17 @@ def test_why_not_is_answered_with_a_command_that_helps(here: House) -> None:
 
 
 def test_contexts_of_other_keys_and_their_files(here: House) -> None:
-    path = key_path("alice")
-    keystore.write(path, keystore.seal("alice", ORG, passphrase()))
+    path = get_keystore_path("alice")
+    keystore.write_keystore(path, keystore.seal_key("alice", ORG, read_keystore_passphrase()))
     try:
-        made = contexts.context_new("alice")
-        assert made.did == did_of(ORG.public)
+        made = contexts.create_context("alice")
+        assert made.did == encode_did_key(ORG.public)
         given = signed(EVE, made.did, "/dms", "/a&b/ü")
-        contexts.anchors_add("alice", roots=[did_of(EVE.public)], provide=[given])
+        contexts.add_anchors("alice", roots=[encode_did_key(EVE.public)], provide=[given])
         # They say nothing about what the node lets anybody do.
-        assert not services.authorize(services.identity_for_peer(did_of(EVE.public)), "/dms/node").allowed
+        assert not services.authorize(
+            services.ensure_peer_identity(encode_did_key(EVE.public)), "/dms/node"
+        ).allowed
         assert refused(here.person, "/dms/cap/list", Context="alice").status in (403, 404)
         assert call(here.root, "/dms/cap/list", Context="alice")["Provide"] == listed(given)
         for _ in range(8):
@@ -242,7 +260,7 @@ def test_contexts_of_other_keys_and_their_files(here: House) -> None:
         # As the reference writes it, byte for byte.
         assert '"/a\\u0026b/ü"'.encode() in file.read_bytes()
         assert list(saved) == ["did", "roots", "require", "provide", "revoke"]
-        assert contexts.anchors_remove("alice", roots=[did_of(EVE.public)], provide=[given]) == 2
+        assert contexts.remove_anchors("alice", roots=[encode_did_key(EVE.public)], provide=[given]) == 2
         assert not Anchor.objects.filter(context="alice").exists()
         # As older files of the reference are: capitals, and lists missing.
         older = {
@@ -251,15 +269,15 @@ def test_contexts_of_other_keys_and_their_files(here: House) -> None:
         older["DID"] = older.pop("Did")
         held = contexts.context_load("alice", json.dumps(older).encode())
         assert held.provide == (given,)
-        assert held.roots == {did_of(EVE.public)}
+        assert held.roots == {encode_did_key(EVE.public)}
         with pytest.raises(Refusal, match="the file belongs to"):
             contexts.context_load("dms", file.read_bytes())
         with pytest.raises(Refusal, match="there is a context alice already"):
-            contexts.context_new("alice")
+            contexts.create_context("alice")
         with pytest.raises(Refusal, match="cannot be the name"):
-            contexts.context_new("../alice")
+            contexts.create_context("../alice")
         with pytest.raises(Refusal) as unknown:
-            contexts.context_get("nobody")
+            contexts.load_context("nobody")
         assert "existing contexts: dms, user, alice" in unknown.value.hint
     finally:
         path.unlink()
@@ -268,28 +286,40 @@ def test_contexts_of_other_keys_and_their_files(here: House) -> None:
 
 
 def test_the_context_of_the_user_is_there_when_first_used(here: House) -> None:
-    path = key_path(keystore.USER)
+    path = get_keystore_path(keystore.USER)
     path.unlink(missing_ok=True)
-    assert contexts.context_names() == ["dms", "user"]
+    assert contexts.list_context_names() == ["dms", "user"]
     try:
         # A question about somebody else's key makes nothing.
-        call(here.root, "/dms/cap/check", Who=did_of(EVE.public), Can=PEERS, On=did_of(ORG.public))
+        call(
+            here.root,
+            "/dms/cap/check",
+            Who=encode_did_key(EVE.public),
+            Can=PEERS,
+            On=encode_did_key(ORG.public),
+        )
         assert not path.exists()
         did = call(here.root, "/dms/cap/list", Context="user")["DID"]["uri"]
-        assert did == did_of(keystore.unseal(keystore.read(path), passphrase()).public)
-        contexts.anchors_add("user", roots=[did_of(EVE.public)])
-        assert contexts.context_get("user").did == did == did_of(contexts.context_key("user").public)
-        assert contexts.context_names() == ["dms", "user"]
+        assert did == encode_did_key(
+            keystore.unseal_key(keystore.read_keystore(path), read_keystore_passphrase()).public
+        )
+        contexts.add_anchors("user", roots=[encode_did_key(EVE.public)])
+        assert (
+            contexts.load_context("user").did
+            == did
+            == encode_did_key(contexts.load_context_signer("user").public)
+        )
+        assert contexts.list_context_names() == ["dms", "user"]
         assert [file.name for file in path.parent.glob("*user*")] == [path.name]
     finally:
         path.unlink(missing_ok=True)
 
 
 def test_a_thousand_revocations_are_anchored_in_one_go(here: House) -> None:
-    given = [signed(ORG, did_of(EVE.public), "/dms") for _ in range(1000)]
-    contexts.anchors_add("dms", revoke=[revoke(ORG, one) for one in given])
-    context = selectors.site_context()
+    given = [signed(ORG, encode_did_key(EVE.public), "/dms") for _ in range(1000)]
+    contexts.add_anchors("dms", revoke=[issue_revocation(ORG, one) for one in given])
+    context = selectors.get_site_context()
     assert len(context.anchors.revoked) == 1000
     for one in (given[0], given[-1]):
-        with pytest.raises(TokenFault, match="revoked"):
-            verify(one, now_ns=time.time_ns(), revoked=context.anchors.revoked, cache=ChainCache())
+        with pytest.raises(TokenError, match="revoked"):
+            verify_token(one, now_ns=time.time_ns(), revoked=context.anchors.revoked, cache=ChainCache())

@@ -10,10 +10,10 @@ import pytest
 
 from capabilities.anchor import contexts
 from capabilities.anchor.rules.context import CapabilityContext
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from capabilities.token.rules.tokens import Token, TokenList, issue, revoke
+from capabilities.token.rules.tokens import Token, TokenList, issue_revocation, issue_token
 from node.actors import invocation
 from node.actors.dispatch import not_authorized
 from node.actors.rules.envelope import Envelope
@@ -45,12 +45,12 @@ def check(here: House, who: str, can: str = WHO, **more: Any) -> dict[str, Any]:
 
 def given(by: PrivateKey, subject: str, *paths: str, **more: Any) -> Token:
     more.setdefault("expires_ns", time.time_ns() + HOUR_NS)
-    return issue(by, action="delegate", subject=subject, capabilities=paths or ("/test",), **more)
+    return issue_token(by, action="delegate", subject=subject, capabilities=paths or ("/test",), **more)
 
 
 def lets_in(here: House, sender: Sender, *brought: Token) -> bool:
     """Say whether the door answers a message that brings along what rests on these delegations."""
-    to = did_of(here.key.public)
+    to = encode_did_key(here.key.public)
     tokens = CapabilityContext(sender.did, provide=brought).provide(
         sender.key,
         target_did=to,
@@ -84,7 +84,7 @@ def test_a_blocked_site_may_do_nothing_whatever_it_holds(here: House) -> None:
         (0, {}, True),
         (0, {"topics": ("/nunet",), "expires_ns": time.time_ns() + 99 * HOUR_NS}, True),
         (0, {"capabilities": ("/",)}, True),
-        (0, {"audience": did_of(STRANGER.public)}, False),
+        (0, {"audience": encode_did_key(STRANGER.public)}, False),
         (1, {}, True),
         (0, {"revoked": True}, False),
         (0, {"by": STRANGER}, False),
@@ -94,11 +94,11 @@ def test_what_is_brought_along_counts_as_at_the_door(
     here: House, depth: int, more: dict[str, Any], allowed: bool
 ) -> None:
     sender, more = Sender(), dict(more)
-    contexts.anchors_add("dms", require=[given(here.key, did_of(ORG.public), depth=depth)])
+    contexts.add_anchors("dms", require=[given(here.key, encode_did_key(ORG.public), depth=depth)])
     gone, by = more.pop("revoked", False), more.pop("by", ORG)
     token = given(by, sender.did, *more.pop("capabilities", ()), **more)
     if gone:
-        contexts.anchors_add("dms", revoke=[revoke(by, token)])
+        contexts.add_anchors("dms", revoke=[issue_revocation(by, token)])
     answer = check(here, sender.did, Provide=TokenList((token,)).document())
     assert answer["Allowed"] == lets_in(here, sender, token) == allowed
     # The site knows the token now, because the sender has shown it.
@@ -107,8 +107,8 @@ def test_what_is_brought_along_counts_as_at_the_door(
 
 def test_a_chain_that_is_too_long_for_the_anchor_does_not_count(here: House) -> None:
     sender, unit = Sender(), PrivateKey.generate()
-    contexts.anchors_add("dms", require=[given(here.key, did_of(ORG.public), depth=1)])
-    first = given(ORG, did_of(unit.public))
+    contexts.add_anchors("dms", require=[given(here.key, encode_did_key(ORG.public), depth=1)])
+    first = given(ORG, encode_did_key(unit.public))
     token = given(unit, sender.did, chain=first, expires_ns=first.expires_ns)
     assert not lets_in(here, sender, token)
     assert not check(here, sender.did, Provide=token.document())["Allowed"]
@@ -116,11 +116,11 @@ def test_a_chain_that_is_too_long_for_the_anchor_does_not_count(here: House) -> 
 
 def test_joined_with_one_site_says_nothing_about_a_stranger(here: House) -> None:
     own, joined = here.node.identity.did, Other()
-    contexts.anchors_add("dms", provide=[joined.token(own, "/public")])
+    contexts.add_anchors("dms", provide=[joined.token(own, "/public")])
     yes = check(here, own, "/public/hello", On=joined.did)
     assert yes["Allowed"]
     assert [link["issuer"] for link in yes["Chain"]] == [joined.did]
-    no = check(here, own, "/public/hello", On=did_of(STRANGER.public))
+    no = check(here, own, "/public/hello", On=encode_did_key(STRANGER.public))
     assert (no["Allowed"], no["Known"]) == (False, False)
     assert "it knows no site with this DID" in no["Why"]
     assert no["Missing"]
@@ -132,7 +132,7 @@ def asked(
 ) -> tuple[dict[str, Any], Other]:
     """Ask whether this site may do something at another one, where only a delegation of ORG speaks for it."""
     own = here.node.identity.did
-    contexts.anchors_add("dms", provide=[given(ORG, own)])
+    contexts.add_anchors("dms", provide=[given(ORG, own)])
     other = Other(answer, failures=list(failures))
     peer_learn(other.record(), Peer.Via.JOINED)
     with reachable(other):
@@ -145,13 +145,13 @@ def test_whom_another_site_trusts_it_says_itself(here: House) -> None:
         return {"Allowed": True, "Why": "so it is", "Chain": [{"key": key_in(question)}], "Commands": ["rm"]}
 
     def key_in(question: Any) -> str:
-        (token,) = TokenList.of_any(question["Provide"]).tokens
+        (token,) = TokenList.from_token_or_list(question["Provide"]).tokens
         return token.key
 
     answer, other = asked(here, yes)
     assert (answer["Allowed"], answer["Known"], answer["Commands"]) == (True, True, [])
     assert answer["Why"] == f"{other.did} says: so it is"
-    assert [link["issuer"] for link in answer["Chain"]] == [did_of(ORG.public)]
+    assert [link["issuer"] for link in answer["Chain"]] == [encode_did_key(ORG.public)]
     assert [envelope.behavior for envelope in other.seen] == [CHECK]
     answer, other = asked(here, lambda _: {"Allowed": False, "Why": "never", "Commands": ["rm"]})
     assert (answer["Allowed"], answer["Known"], answer["Chain"]) == (False, True, [])
@@ -181,7 +181,7 @@ def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
 
 def test_a_chain_of_the_other_site_counts_until_that_says_no(here: House) -> None:
     own, other = here.node.identity.did, Other()
-    contexts.anchors_add("dms", provide=[other.token(own, "/test")])
+    contexts.add_anchors("dms", provide=[other.token(own, "/test")])
     peer_learn(other.record(), Peer.Via.JOINED)
 
     def ends(refusal: Refusal) -> tuple[bool, bool]:

@@ -11,32 +11,32 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities import services
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Token
 from capabilities.rules.refusal import Refusal
 from capabilities.token import services as grants
 from capabilities.token.rules.tokens import TokenList
-from capabilities.token.services import ends_soon
+from capabilities.token.services import is_expiring_soon
 from node.actors import invocation
 from node.models import NodeEvent
 from tests.unit.node.doorway import House, house
 from workers.tasks import monitor
 
 pytestmark = pytest.mark.django_db
-EVE = did_of(PrivateKey.generate().public)
+EVE = encode_did_key(PrivateKey.generate().public)
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 @given(st.timedeltas(timedelta(seconds=1), timedelta(days=20_000)), st.floats(0, 1.2))
 def test_soon_is_before_the_end_and_leaves_time(life: timedelta, share: float) -> None:
     now, end = BEGAN + life * share, BEGAN + life
-    soon = ends_soon(BEGAN, end, now)
+    soon = is_expiring_soon(BEGAN, end, now)
     assert soon is (now < end and end - now <= min(timedelta(days=14), life / 4))
     # Whoever looks each hour finds whatever lives for some hours before it ends.
     if life > timedelta(hours=5):
         looks = [end - timedelta(hours=hours) for hours in (0.5, 1)]
-        assert all(ends_soon(BEGAN, end, look) for look in looks)
+        assert all(is_expiring_soon(BEGAN, end, look) for look in looks)
 
 
 @pytest.fixture
@@ -47,7 +47,9 @@ def here() -> Iterator[House]:
 
 def granted(here: House, days: float, age: float, *paths: str) -> Token:
     """Return a grant for so many days of which so many have passed."""
-    services.grant(here.node.identity, EVE, paths or ("/dms/node",), timedelta(days=days), depth=2)
+    services.grant_capabilities(
+        here.node.identity, EVE, paths or ("/dms/node",), timedelta(days=days), depth=2
+    )
     row = Token.objects.filter(subject=EVE).latest("pk")
     now = timezone.now()
     moments = {
@@ -62,7 +64,7 @@ def granted(here: House, days: float, age: float, *paths: str) -> Token:
 def test_what_ends_soon_is_told_once_and_renewed_in_one_step(here: House) -> None:
     old = granted(here, 100, 95)
     granted(here, 100, 10, "/public")
-    assert [row.pk for row in grants.ending(timezone.now())] == [old.pk]
+    assert [row.pk for row in grants.list_expiring_grants(timezone.now())] == [old.pk]
     for _ in range(2):
         monitor.grants()
     (event,) = NodeEvent.objects.filter(kind="grant")
@@ -70,25 +72,25 @@ def test_what_ends_soon_is_told_once_and_renewed_in_one_step(here: House) -> Non
     made = invocation.invoke(
         identity=here.root, path="/dms/cap/renew", payload={"ID": old.pk}, source="rest"
     ).wire()
-    (token,) = TokenList.of_document(made["Token"]).tokens
+    (token,) = TokenList.from_document(made["Token"]).tokens
     fresh = Token.objects.filter(subject=EVE).latest("pk")
     assert (fresh.capabilities, token.depth, token.subject) == (old.capabilities, 2, EVE)
     assert timedelta(days=99) < fresh.expires_at - timezone.now() <= timedelta(days=100)
     assert old.expires_at > timezone.now()  # both count until the first one ends
-    assert grants.ending(timezone.now()) == []
+    assert grants.list_expiring_grants(timezone.now()) == []
 
 
 def test_what_is_handed_on_ends_with_what_it_rests_on_and_revoked_is_for_good(here: House) -> None:
-    services.grant(here.node.identity, here.person.did, ["/dms/node"], timedelta(days=2))
-    services.delegate(here.person, EVE, ["/dms/node"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, ["/dms/node"], timedelta(days=2))
+    services.delegate_capabilities(here.person, EVE, ["/dms/node"], timedelta(days=1))
     row = Token.objects.get(subject=EVE)
-    again = grants.renew(row)
+    again = grants.renew_grant(row)
     assert again.chain is not None
     assert again.issuer == here.person.did
     assert again.expires_ns <= again.chain.expires_ns
-    services.revoke(row)
+    services.revoke_issued_token(row)
     with pytest.raises(Refusal, match="cannot be renewed"):
-        grants.renew(Token.objects.get(pk=row.pk))
+        grants.renew_grant(Token.objects.get(pk=row.pk))
     with pytest.raises(Refusal) as stranger:
         invocation.invoke(identity=here.person, path="/dms/cap/renew", payload={"ID": row.pk}, source="rest")
     assert stranger.value.status in (403, 404)
@@ -99,7 +101,7 @@ def test_tokens_of_roles_are_not_told(here: House) -> None:
     Token.objects.filter(subject=here.person.did).update(
         created_at=now - timedelta(days=100), expires_at=now + timedelta(days=1)
     )
-    assert grants.ending(now) == []
+    assert grants.list_expiring_grants(now) == []
 
 
 def test_keys_of_invitation_links_are_not_told(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,4 +112,4 @@ def test_keys_of_invitation_links_are_not_told(here: House, monkeypatch: pytest.
     Token.objects.filter(pk=link.pk).update(
         created_at=now - timedelta(days=36), expires_at=now + timedelta(days=1)
     )
-    assert grants.ending(now) == []
+    assert grants.list_expiring_grants(now) == []

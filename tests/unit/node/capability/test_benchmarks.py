@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.retention import sweep
+from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import invoke
 from node.capability import benchmark
@@ -148,14 +148,14 @@ def test_a_machine_that_cannot_be_measured_says_so(node: Node, monkeypatch: pyte
 def test_old_figures_are_forgotten(node: Node) -> None:
     for _ in range(23):
         BenchmarkRun.objects.create(node=node, status="done")
-    assert sweep(timezone.now()) == {"node.BenchmarkRun": 3}
+    assert apply_retention_rules(timezone.now()) == {"node.BenchmarkRun": 3}
 
 
 def test_the_behaviors(node: Node) -> None:
-    from capabilities.services import root_add
+    from capabilities.services import add_root_anchor
 
     me = node.identity
-    root_add(me.did)
+    add_root_anchor(me.did)
 
     def call(path: str, **payload: Any) -> dict[str, Any]:
         return invoke(identity=me, path=path, payload=payload, node=node, source="cli").model_dump(

@@ -7,7 +7,7 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.rules.numbers import NUMBERS, Numbers
+from capabilities.config.numbers import NUMBERS, Numbers
 from node.hosts.rules.lease import LOOKS_FIRST, Candidate, Lease
 
 HELD = Lease(term=3, counter=7, holder="one")

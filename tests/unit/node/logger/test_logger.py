@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
-from capabilities.services import root_add
+from capabilities.services import add_root_anchor
 from node.actors.invocation import invoke
 from node.logger import services as logger
 from node.logger.rules import context
@@ -101,7 +101,7 @@ def test_every_fault_is_named(wanted: dict[str, Any], paths: list[str]) -> None:
     with pytest.raises(Refusal) as caught:
         LoggerConfig().changed(wanted)
     assert [reason.path for reason in caught.value.reasons] == paths
-    assert "pw" not in str(caught.value.problem())
+    assert "pw" not in str(caught.value.to_problem())
 
 
 def test_where_lines_go() -> None:
@@ -200,7 +200,7 @@ def test_elastic_gets_bulk_requests() -> None:
 @pytest.fixture
 def node(db: None) -> Iterator[Node]:
     made = make_node()
-    root_add(made.identity.did)
+    add_root_anchor(made.identity.did)
     level = logging.getLogger().level
     yield made
     logger.apply(LoggerConfig())

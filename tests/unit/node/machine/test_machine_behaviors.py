@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.retention import sweep
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import REGISTRY, Call
 from node.machine.rules.resources import Resources
@@ -147,9 +147,9 @@ def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe)
     sample = latest_sample(node)
     assert sample is not None
     assert sample.ram_used_bytes == GIB
-    assert sweep(timezone.now()) == {}
+    assert apply_retention_rules(timezone.now()) == {}
     later = timezone.now() + timedelta(seconds=NUMBERS.usage_retention_s + 1)
-    assert sweep(later) == {"node.UsageSample": 1}
+    assert apply_retention_rules(later) == {"node.UsageSample": 1}
     assert not UsageSample.objects.exists()
 
 

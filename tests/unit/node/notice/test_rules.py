@@ -49,7 +49,7 @@ def test_no_text_breaks_the_reader_or_shows_its_token():
             shown = repr(address_read(text, ["slack"]))
             accepted += 1
         except Refusal as refusal:
-            shown = refusal.told
+            shown = refusal.detail_with_hint
         assert "hidden" not in shown, text
     assert accepted > 300
 

@@ -12,8 +12,8 @@ from django.core import serializers
 from django.utils import timezone
 from standardwebhooks.webhooks import WebhookVerificationError
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
@@ -194,7 +194,7 @@ def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, sec
     seen = [
         serializers.serialize("json", rows),
         bytes(rows[0].sealed),
-        refused.value.told,
+        refused.value.detail_with_hint,
         refused.value.reasons,
     ]
     seen += [

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import Handle
 from node.network.admission import HELLO, REVOCATION
@@ -46,6 +46,6 @@ def test_a_broadcast_is_published_for_this_sites_people_alone(monkeypatch: pytes
         assert len(host.asked) == 1
         with ExitStack() as stack:
             for _ in range(NUMBERS.broadcasts_at_once // 2):
-                stack.enter_context(broadcasts.WAITING.held((own.did,)))
+                stack.enter_context(broadcasts.WAITING.hold_slot((own.did,)))
             with pytest.raises(Refusal, match="DMS_BROADCASTS_AT_ONCE"):
                 broadcast(own)

@@ -12,13 +12,13 @@ import pytest
 from django.utils import timezone
 
 from capabilities import services
-from capabilities.anchor.contexts import anchors_add
+from capabilities.anchor.contexts import add_anchors
 from capabilities.models import Anchor
 from capabilities.models import Token as TokenRow
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import version
-from capabilities.token.revocations import revocations_accept, revocations_since
-from capabilities.token.rules.tokens import Token, TokenFault, TokenList, issue, revoke
+from capabilities.rules.version import get_release_version
+from capabilities.token.revocations import accept_revocations, list_revocations_since
+from capabilities.token.rules.tokens import Token, TokenError, TokenList, issue_revocation, issue_token
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
@@ -71,7 +71,7 @@ def known(other: Other) -> Peer:
 
 def revoked_there(other: Other):
     token = other.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/public")
-    return revoke(other.key, token)
+    return issue_revocation(other.key, token)
 
 
 def greeting_from(here, other: Other, **changes) -> dict[str, Any]:
@@ -107,10 +107,10 @@ def test_both_sides_of_a_hello_learn_which_release_the_other_runs(here, there):
     assert not peer.reaches("0.1.0")
     there.answer = lambda envelope: said(there) | {"Version": "0.2.0"}
     hello.greet(peer)
-    assert there.seen[-1].payload()["Version"] == version()
+    assert there.seen[-1].payload()["Version"] == get_release_version()
     peer.refresh_from_db()
     assert (peer.version, peer.reaches("0.2.0"), peer.reaches("0.2.1")) == ("0.2.0", True, False)
-    assert greeting_from(here, there, Version="0.1.0")["Version"] == version()
+    assert greeting_from(here, there, Version="0.1.0")["Version"] == get_release_version()
     peer.refresh_from_db()
     assert not peer.reaches("0.2.0")
 
@@ -127,15 +127,15 @@ def test_a_revocation_that_does_not_verify_keeps_no_other_out(here, there):
     altered["dms"]["exp"] += 1
     there.answer = lambda envelope: said(there, good) | {"Revocations": {"tok": [altered, good.document()]}}
     assert hello.greet(known(there)).revocations == 1
-    with pytest.raises(TokenFault):
-        revocations_accept([there.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")])
+    with pytest.raises(TokenError):
+        accept_revocations([there.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")])
 
 
 @pytest.mark.parametrize(
     "odd", [{"subject": f"did:x:{'y' * 154}", "nonce": bytes(64)}, {"subject": "did:x:\0"}, {"path": "/x\0"}]
 )
 def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd):
-    token = issue(
+    token = issue_token(
         there.key,
         action="delegate",
         subject=odd.get("subject", there.did),
@@ -144,7 +144,7 @@ def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd)
         nonce=odd.get("nonce"),
     )
     peer, good = known(there), revoked_there(there)
-    there.answer = lambda envelope: said(there, revoke(there.key, token), good, cursor=7)
+    there.answer = lambda envelope: said(there, issue_revocation(there.key, token), good, cursor=7)
     assert hello.greet(peer).revocations == 1
     assert Anchor.objects.get(kind="revoke").key == good.key
     assert Peer.objects.get(pk=peer.pk).revocations_seen == 7
@@ -198,17 +198,18 @@ def test_a_site_that_does_not_know_where_it_listens_tells_no_address(here, there
 
 def test_revocations_are_given_out_in_the_order_they_came(here):
     tokens = [
-        services.grant(here.node.identity, Other().did, ["/public"], timedelta(days=1)) for _ in range(4)
+        services.grant_capabilities(here.node.identity, Other().did, ["/public"], timedelta(days=1))
+        for _ in range(4)
     ]
     for row in TokenRow.objects.filter(subject__in=[token.subject for token in tokens]).order_by("pk"):
-        services.revoke(row)
+        services.revoke_issued_token(row)
     answer = greeting_from(here, Other())
     assert [token["dms"]["sub"]["uri"] for token in answer["Revocations"]["tok"]] == [
         t.subject for t in tokens
     ]
-    found, cursor, more = revocations_since(0)
+    found, cursor, more = list_revocations_since(0)
     assert (len(found), more) == (4, False)
-    assert revocations_since(cursor)[1] == cursor
+    assert list_revocations_since(cursor)[1] == cursor
 
 
 def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
@@ -220,9 +221,9 @@ def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
         return {"OK": True}
 
     there.answer = take
-    services.grant(here.node.identity, Other().did, ["/public"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, Other().did, ["/public"], timedelta(days=1))
     there.failures = [Unreachable("connect", "no connection", again=True)]
-    services.revoke(TokenRow.objects.latest("pk"))
+    services.revoke_issued_token(TokenRow.objects.latest("pk"))
     began = timezone.now()
     assert outgoing.due(began) == [peer]
     assert outgoing.deliver(peer) == 0
@@ -288,7 +289,7 @@ def giving(other: Other, *tokens: Token) -> Callable[[Envelope], Any]:
 def test_what_the_other_site_has_given_anew_takes_the_place_of_the_old_and_nothing_else_comes_in(here, there):
     own, now_ns = here.node.identity.did, time.time_ns()
     old = there.token(own, "/public", expires_ns=now_ns + 60 * NS)
-    anchors_add("dms", provide=(old,))
+    add_anchors("dms", provide=(old,))
     fresh = there.token(own, "/public", "/x", expires_ns=now_ns + 3600 * NS)
     others = (there.token(own, "/y"), Other().token(own, "/public"), there.token(Other().did, "/public"))
     peer = known(there)

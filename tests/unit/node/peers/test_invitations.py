@@ -9,14 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.invitations import BASE, Link, offered, words_of
 
 HOST, SECRET = PrivateKey.generate(), PrivateKey.generate()
 LINK = Link(
-    did_of(HOST.public),
+    encode_did_key(HOST.public),
     "lab",
     ("https://dms.example.org", "http://127.0.0.1:8765"),
     SECRET,
@@ -32,7 +32,7 @@ def test_a_link_is_read_as_it_was_written_also_when_it_was_broken_into_lines():
     assert Link.parse(TEXT).text() == TEXT
     assert Link.parse(f"  {TEXT[:80]}\n{TEXT[80:]} ").text() == TEXT
     assert TEXT.startswith("https://dms.example.org/join/#")
-    assert LINK.holder == did_of(SECRET.public)
+    assert LINK.holder == encode_did_key(SECRET.public)
 
 
 @given(st.integers(0, len(TEXT) - 1), st.characters(codec="ascii"))

@@ -193,7 +193,7 @@ def test_a_guest_that_gives_less_or_is_another_is_refused(here):
 
 
 def test_nobody_gives_what_they_may_not_do_themselves(here):
-    services.grant(here.node.identity, here.person.did, [INVITE], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, [INVITE], timedelta(days=1))
     with pytest.raises(Refusal) as refused:
         invoke(here.person, INVITE, Can=["/dms/node/onboarding"])
     assert refused.value.members["capability"] == "/dms/node/onboarding"
@@ -349,8 +349,8 @@ def test_who_was_ended_does_not_come_back_by_its_old_link(here):
 def test_what_people_here_have_handed_on_to_it_ends_too(here):
     guest = Other()
     accepting(here, invited(here), guest)
-    services.grant(here.node.identity, here.person.did, ["/test"], timedelta(days=2))
-    services.delegate(here.person, guest.did, ["/test"], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, ["/test"], timedelta(days=2))
+    services.delegate_capabilities(here.person, guest.did, ["/test"], timedelta(days=1))
     assert invoke(here.root, END, DID=guest.did)["Revoked"] == 2
     message = Sender(guest.key).message(
         here.handle, "/test/echo", {"Text": "x"}, sender=Handle.of_key(guest.key.public)
@@ -363,7 +363,7 @@ def test_revoking_the_token_of_a_member_is_enough(here):
     guest = Other()
     accepting(here, invited(here), guest)
     assert hello(here, guest)["DID"]
-    services.revoke(TokenRow.objects.get(subject=guest.did))
+    services.revoke_issued_token(TokenRow.objects.get(subject=guest.did))
     assert problem(hello(here, guest)) == "not_authorized"
 
 
@@ -380,7 +380,7 @@ def test_a_membership_that_is_renewed_goes_on_for_all_who_rest_on_it(here):
         here.handle, "/public/hello", {"Time": time.time_ns()}, sender=Handle.of_key(guest.key.public)
     )
     said = content(invocation.receive(message.to_json()))
-    assert TokenList.of_document(said["Given"]).tokens == (fresh,)
+    assert TokenList.from_document(said["Given"]).tokens == (fresh,)
 
 
 def test_the_key_of_a_link_is_called_by_what_the_link_is_for(here):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.addresses import AddressRecord, place_check
@@ -65,4 +65,4 @@ def test_a_record_holds_addresses_of_its_own_site_alone():
     )
     with pytest.raises(Refusal, match="is not an address of"):
         AddressRecord.parse(wrong.document(), now_ns=1)
-    assert place_check("https://dms.example.org/", of=did_of(KEY.public)) == "https://dms.example.org"
+    assert place_check("https://dms.example.org/", of=encode_did_key(KEY.public)) == "https://dms.example.org"

@@ -115,7 +115,7 @@ def test_a_behavior_of_another_site_is_invoked_as_the_node(here, there):
 
 
 def test_nobody_becomes_the_node_by_naming_this_site(here, there):
-    services.grant(here.node.identity, here.person.did, [INVOKE], timedelta(days=1))
+    services.grant_capabilities(here.node.identity, here.person.did, [INVOKE], timedelta(days=1))
     with pytest.raises(Refusal) as refused:
         invoke(here.person, INVOKE, Dest=here.node.identity.did, Behavior="/dms/node/onboarding/offboard")
     assert refused.value.code == "own_site"
@@ -150,5 +150,5 @@ def test_a_refusal_there_is_a_refusal_here_with_who_says_it(here, there):
     there.answer = no
     with pytest.raises(RefusedThere) as refused:
         invoke(here.root, INVOKE, Dest=ADDRESS, Behavior="/x")
-    assert refused.value.problem()["by"] == there.did
-    assert refused.value.problem()["capability"] == "/x"
+    assert refused.value.to_problem()["by"] == there.did
+    assert refused.value.to_problem()["capability"] == "/x"

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from capabilities import services
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor, Context
-from capabilities.rules.numbers import NUMBERS
-from capabilities.selectors import site_context
+from capabilities.selectors import get_site_context
 from capabilities.token import revocations
-from capabilities.token.revocations import revocations_accept
-from capabilities.token.rules.tokens import Token, TokenList, revoke
+from capabilities.token.revocations import accept_revocations
+from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.network.admission import REVOCATION, Admission, Limits, Verdict
@@ -43,7 +43,7 @@ class Topic:
 
     def keys(self) -> list[str]:
         return [
-            token.key for one in self.told for token in TokenList.of_document(one.payload()["Token"]).tokens
+            token.key for one in self.told for token in TokenList.from_document(one.payload()["Token"]).tokens
         ]
 
 
@@ -70,7 +70,7 @@ def woken(monkeypatch):
 
 
 def revoked_by(other: Other) -> Token:
-    return revoke(other.key, other.token(SUBJECT, "/public"))
+    return issue_revocation(other.key, other.token(SUBJECT, "/public"))
 
 
 def gossip(*tokens: Token, **more: Any) -> Envelope:
@@ -83,7 +83,7 @@ def gossip(*tokens: Token, **more: Any) -> Envelope:
 
 def test_own_ones_are_told_at_once_and_those_of_others_after_a_pause(here, woken):
     there = revoked_by(Other())
-    revocations_accept([there])
+    accept_revocations([there])
     ((keys, pause_s),) = woken
     assert keys == [there.key]
     assert 0 < pause_s <= 3
@@ -91,13 +91,13 @@ def test_own_ones_are_told_at_once_and_those_of_others_after_a_pause(here, woken
     Context.objects.create(name="org", did=org.did, key_name="org")
     for own in (Other(key=here.key), org):
         mine = revoked_by(own)
-        revocations_accept([mine])
+        accept_revocations([mine])
         assert woken.pop() == ([mine.key], 0.0)
 
 
 def test_what_is_told_is_taken_in_by_who_hears_it(here, topic):
     tokens = [revoked_by(Other()) for _ in range(3)]
-    revocations_accept(tokens)
+    accept_revocations(tokens)
     keys = [token.key for token in tokens]
     assert revoking.revocations_tell(keys) == 3
     assert len(topic.told) == 1
@@ -116,7 +116,7 @@ def test_what_was_heard_there_is_not_told_again(here, topic):
 
 def test_what_is_told_once_is_not_told_again(here, topic):
     token = revoked_by(Other())
-    revocations_accept([token])
+    accept_revocations([token])
     assert [revoking.revocations_tell([token.key]) for _ in range(2)] == [1, 0]
 
 
@@ -125,7 +125,7 @@ def test_what_came_from_a_stranger_is_neither_taken_in_nor_kept_from_others(here
     stranger = Sender().message(None, REVOKE, {"Token": TokenList((token,)).document()}, topic=REVOCATION)
     SiteCalls(lambda addresses: None).gossip(stranger.to_json(), "12D3KooWx")
     assert not Anchor.objects.filter(key=token.key).exists()
-    revocations_accept([token])
+    accept_revocations([token])
     assert revoking.revocations_tell([token.key]) == 1
 
 
@@ -146,7 +146,7 @@ def test_a_forged_one_is_rejected_where_it_comes_in_and_goes_no_further(here):
 def test_more_than_fit_are_told_in_several(here, topic, monkeypatch):
     monkeypatch.setattr(revoking, "MOST", 2)
     tokens = [revoked_by(Other()) for _ in range(5)]
-    revocations_accept(tokens)
+    accept_revocations(tokens)
     assert revoking.revocations_tell([token.key for token in tokens]) == 5
     assert len(topic.told) == 3
     assert sorted(topic.keys()) == sorted(token.key for token in tokens)
@@ -166,7 +166,7 @@ def brings(here, sender: Sender, *tokens: Token) -> int:
 
 def let_in(here) -> Sender:
     sender = Sender()
-    services.grant(here.node.identity, sender.did, [REVOKE], timedelta(days=1), depth=1)
+    services.grant_capabilities(here.node.identity, sender.did, [REVOKE], timedelta(days=1), depth=1)
     return sender
 
 
@@ -190,12 +190,12 @@ def test_one_site_fills_no_more_than_its_share_and_keeps_no_other_out(here, monk
 
 def test_those_who_are_unknown_themselves_share_one_share(here, monkeypatch):
     bounds(monkeypatch, issuer=3, others=2)
-    kept = [revocations_accept([revoked_by(Other())], by=Other().did) for _ in range(4)]
+    kept = [accept_revocations([revoked_by(Other())], by=Other().did) for _ in range(4)]
     assert kept == [1, 1, 0, 0]
 
 
 def test_what_this_site_has_revoked_itself_comes_back_without_bounds(here, monkeypatch):
     bounds(monkeypatch, issuer=0, others=0)
     own = [revoked_by(Other(key=here.key)) for _ in range(3)]
-    assert revocations_accept(own, by=Other().did) == 3
-    assert all(token.key in site_context().anchors.revoked for token in own)
+    assert accept_revocations(own, by=Other().did) == 3
+    assert all(token.key in get_site_context().anchors.revoked for token in own)

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.models import Peer, PeerEvent
 from node.peers.rules.addresses import AddressRecord, pinned

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from capabilities.models import Identity
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from node.models import Node, Peer
 from node.peers.selectors.names import SiteNames, identity_name, site_name
 from node.peers.services.peers import peer_learn
@@ -47,13 +47,13 @@ def test_sites_of_one_name_are_told_apart_and_from_this_one(here: House) -> None
 
 def test_what_a_site_owns_here_is_owned_by_its_name(here: House) -> None:
     other = Other(name="lab")
-    assert identity_for_peer(other.did, identity_name).name == other.did[-12:]
+    assert ensure_peer_identity(other.did, identity_name).name == other.did[-12:]
     peer_learn(other.record(), Peer.Via.HELLO)
     assert Identity.objects.get(did=other.did).name == "lab"
     peer_learn(other.record(name="physics"), Peer.Via.HELLO)
     assert Identity.objects.get(did=other.did).name == "physics"
     known = learned("chemistry")
-    assert identity_for_peer(known.did, identity_name).name == "chemistry"
+    assert ensure_peer_identity(known.did, identity_name).name == "chemistry"
 
 
 def test_no_site_renames_a_person_or_a_node(here: House) -> None:

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.machine.rules.resources import Resources
 from node.machine.services.capacity import Fitting
 from node.models import Node, NodeEvent

@@ -12,11 +12,11 @@ from django.utils import timezone
 
 from capabilities import services
 from capabilities.key import custody
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import tokens_of
+from capabilities.selectors import list_held_tokens
 from node.actors.registry import Call
 from node.models import Invitation, Node
 from node.outside import OUTSIDE
@@ -40,15 +40,15 @@ GIVEN: dict[str, Any] = {
 def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
     """A call of an administrator on the host of a site that can be shared."""
     key = PrivateKey.generate()
-    custody.keep(key)
-    identity = Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.NODE, name="host")
+    custody.cache_node_key(key)
+    identity = Identity.objects.create(did=encode_did_key(key.public), kind=Identity.Kind.NODE, name="host")
     node = Node.objects.create(
         identity=identity, name="host", peer_id=key.public.peer_id(), cid=key.public.cid(), public_key=b"k"
     )
     monkeypatch.setattr(OUTSIDE, "shared", lambda: GIVEN)
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
     yield Call(invoker=identity, node=node, now=timezone.now(), is_root=True)
-    custody.forget()
+    custody.clear_key_cache()
 
 
 def invited(host: Call, hours: float = 1.0) -> Link:
@@ -67,7 +67,7 @@ def test_the_link_holds_no_secret_but_its_key_and_gives_one_behavior(host: Call)
     link = invited(host)
     assert "secret" not in link.text()
     assert (link.offers, link.asks) == ((REDEEM,), ())
-    (token,) = tokens_of(link.holder)
+    (token,) = list_held_tokens(link.holder)
     assert token.capabilities == (REDEEM,)
 
 
@@ -121,7 +121,7 @@ def test_it_counts_only_while_whoever_made_it_is_an_administrator(host: Call) ->
     with pytest.raises(Refusal, match="may no longer grant") as refused:
         worker_redeem(as_holder(host, link), key)
     assert refused.value.code == "invitation_ended"
-    services.root_add(maker.did)
+    services.add_root_anchor(maker.did)
     assert worker_redeem(as_holder(host, link), key)
 
 
@@ -167,7 +167,7 @@ def test_a_key_that_is_none_is_refused_and_uses_nothing_up(host: Call) -> None:
 
 def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: pytest.MonkeyPatch) -> None:
     link = invited(host)
-    monkeypatch.setattr(invitations, "site_identity", lambda: Identity(did="did:key:zElsewhere"))
+    monkeypatch.setattr(invitations, "get_site_identity", lambda: Identity(did="did:key:zElsewhere"))
     with pytest.raises(Refusal) as refused:
         invitations.read(link.text())
     assert "./dms worker --join" in refused.value.hint

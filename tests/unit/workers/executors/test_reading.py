@@ -16,7 +16,7 @@ from unittest import mock
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece

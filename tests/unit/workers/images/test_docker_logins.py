@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 from workers.images import logins
 from workers.images.logins import Login, operators, own

@@ -15,9 +15,9 @@ from typing import Any
 
 import trio
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose
@@ -36,10 +36,10 @@ START_S = 20.0
 
 def allowed(key: PrivateKey, topic: str = "/nunet") -> bytes:
     """Return a token by which the owner of a key lets itself broadcast on topics; whether that counts is no matter."""
-    token = tokens.issue(
+    token = tokens.issue_token(
         key,
         action="broadcast",
-        subject=did_of(key.public),
+        subject=encode_did_key(key.public),
         capabilities=["/broadcast"],
         topics=[topic],
         expires_ns=time.time_ns() + 600 * 1_000_000_000,
@@ -74,7 +74,7 @@ class Running:
         found.verify()
         self.seen.append(found)
         if found.behavior in self.refuse:
-            return Said(problem=self.refuse[found.behavior].problem())
+            return Said(problem=self.refuse[found.behavior].to_problem())
         if not found.reply_to:
             return Said()
         reply = found.reply({"of": peer_id}, nonce=time.time_ns(), source=self.handle).sign(self.key)

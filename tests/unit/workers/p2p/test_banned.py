@@ -10,7 +10,7 @@ import pytest
 
 pytest.importorskip("libp2p")
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.network.scores import Deed, Scores

@@ -13,7 +13,7 @@ pytest.importorskip("libp2p")
 
 import trio
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.control import Control
 
 answering = pytest.importorskip("workers.p2p.loop.control")

@@ -10,7 +10,7 @@ pytest.importorskip("libp2p")
 
 import trio
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from workers.p2p.loop import limits
 

@@ -11,7 +11,7 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.models import NetworkHost
 from node.peers.services import host
 from node.peers.services.host import LEASE, host_leave, host_say, host_take

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
-from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import Handle
 from node.peers.services import host as network_view

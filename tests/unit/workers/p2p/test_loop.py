@@ -19,8 +19,8 @@ pytest.importorskip("libp2p")
 
 import trio
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import RefusedThere, Unreachable

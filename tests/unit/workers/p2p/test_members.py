@@ -15,8 +15,8 @@ pytest.importorskip("libp2p")
 
 import trio
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from node.network.claims import Claim, State
 from node.network.membership import Membership
 from node.network.messages import Kind, Message, Send

@@ -17,8 +17,8 @@ import dns.resolver
 import trio
 from google.protobuf.message import DecodeError
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable

@@ -8,7 +8,7 @@ import pytest
 
 pytest.importorskip("libp2p")
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running, gossiping, running

@@ -16,8 +16,8 @@ import multiaddr
 import trio
 import trio.testing
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from node.network.claims import Claim, State
 from node.network.members import Member

@@ -15,7 +15,7 @@ pytest.importorskip("libp2p")
 import trio
 import trio.testing
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import noted, running

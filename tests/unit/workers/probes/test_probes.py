@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from capabilities.rules.full_disk import engine_root_note
+from capabilities.rules.full_disk import record_engine_roots
 from dmsweb.home import Home
 from node.machine.rules.hardware import HardwareFacts, Usage
 from tests.support.services import free_port
@@ -160,10 +160,10 @@ def test_the_disk_with_less_room_counts_whether_volumes_or_containers_are_on_it(
         psutil, "disk_usage", lambda place: SimpleNamespace(total=10, used=1, free=free[Path(place)])
     )
     probe = MachineProbe(home / "work")
-    engine_root_note(home, str(engine))
+    record_engine_roots(home, str(engine))
     assert Usage.parse(probe.usage()).disk_free_bytes == 5
     free[home / "work"] = 3
     assert Usage.parse(probe.usage()).disk_free_bytes == 3
-    engine_root_note(home, "")  # the engine is on another machine now
+    record_engine_roots(home, "")  # the engine is on another machine now
     free[engine] = 1
     assert Usage.parse(probe.usage()).disk_free_bytes == 3

@@ -14,7 +14,7 @@ import pytest
 from django.utils import timezone
 from websockets.sync.server import ServerConnection, serve
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.cursor import SECOND_NS, Cursor, pack
 from deployments.access.logs.query import PREVIOUS, LogQuery

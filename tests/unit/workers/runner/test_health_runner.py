@@ -9,7 +9,7 @@ import pytest
 from django.conf import settings
 from django.db import DatabaseError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from node.outside import OUTSIDE

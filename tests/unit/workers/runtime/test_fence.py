@@ -10,7 +10,7 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation
 from node.models import Node

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules import agent, keystore
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
-from capabilities.key.rules.keystore import KeystoreFault
-from capabilities.rules.numbers import NUMBERS
+from capabilities.key.rules.keystore import KeystoreError
 from dmsweb.cli.main import run
 from dmsweb.home import Home
 from workers.runtime import key_agent
@@ -33,7 +33,7 @@ KEYS = {"dms": KeyType.Ed25519, "org": KeyType.Secp256k1}
 @pytest.fixture(scope="module")
 def keys() -> dict[str, tuple[PrivateKey, dict[str, Any]]]:
     made = {name: PrivateKey.generate(kind) for name, kind in KEYS.items()}
-    return {name: (key, keystore.seal(name, key, PASSPHRASE)) for name, key in made.items()}
+    return {name: (key, keystore.seal_key(name, key, PASSPHRASE)) for name, key in made.items()}
 
 
 @pytest.fixture
@@ -50,9 +50,9 @@ def home(
         monkeypatch.setenv("DMS_HOME", folder)
         home.create()
         for name, (_, document) in keys.items():
-            keystore.write(home.path("key", f"{name}.json"), document)
+            keystore.write_keystore(home.path("key", f"{name}.json"), document)
         key, document = keys["dms"]
-        KeyHolder({agent.name_of(document, PASSPHRASE): key}).start(home.socket(agent.SOCKET))
+        KeyHolder({agent.compute_agent_key_name(document, PASSPHRASE): key}).start(home.socket(agent.SOCKET))
         yield home
 
 
@@ -80,12 +80,12 @@ def test_a_key_is_unlocked_once(
         assert run(["key", "did", name]) == 0
         return capsys.readouterr().out.strip()
 
-    assert did("dms") == did_of(keys["dms"][0].public)
+    assert did("dms") == encode_did_key(keys["dms"][0].public)
     assert stretched == []
-    assert did("org") == did("org") == did_of(keys["org"][0].public)
+    assert did("org") == did("org") == encode_did_key(keys["org"][0].public)
     assert len(stretched) == 1
     for name, (key, _) in keys.items():
-        signer = agent.signer(home.socket, home.path("key", f"{name}.json"), PASSPHRASE)
+        signer = agent.open_agent_signer(home.socket, home.path("key", f"{name}.json"), PASSPHRASE)
         assert not isinstance(signer, PrivateKey)
         assert key.public.verify(b"message", signer.sign(b"message"))
     assert len(stretched) == 1
@@ -98,8 +98,8 @@ def test_a_key_is_unlocked_once(
 
 
 def test_who_could_not_unlock_the_file_cannot_sign(home: Home, stretched: list[int]) -> None:
-    with pytest.raises(KeystoreFault, match="passphrase is wrong"):
-        agent.signer(home.socket, home.path("key", "dms.json"), "wrong horse")
+    with pytest.raises(KeystoreError, match="passphrase is wrong"):
+        agent.open_agent_signer(home.socket, home.path("key", "dms.json"), "wrong horse")
     assert len(stretched) == 1
     assert stat.S_IMODE(home.socket(agent.SOCKET).stat().st_mode) == 0o600
 
@@ -107,7 +107,7 @@ def test_who_could_not_unlock_the_file_cannot_sign(home: Home, stretched: list[i
 def test_a_site_that_stops_leaves_the_command_its_own_way(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], stretched: list[int]
 ) -> None:
-    signer = agent.signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
+    signer = agent.open_agent_signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
     home.socket(agent.SOCKET).unlink()
     assert keys["dms"][0].public.verify(b"message", signer.sign(b"message"))
     assert len(stretched) == 1
@@ -117,8 +117,8 @@ def test_a_site_that_stops_leaves_the_command_its_own_way(
 def test_a_key_that_is_gone_is_held_no_longer(
     home: Home, keys: dict[str, tuple[PrivateKey, dict[str, Any]]], words: tuple[str, ...]
 ) -> None:
-    where, name = str(home.socket(agent.SOCKET)), agent.name_of(keys["org"][1], PASSPHRASE)
-    agent.signer(home.socket, home.path("key", "org.json"), PASSPHRASE)
+    where, name = str(home.socket(agent.SOCKET)), agent.compute_agent_key_name(keys["org"][1], PASSPHRASE)
+    agent.open_agent_signer(home.socket, home.path("key", "org.json"), PASSPHRASE)
     assert answer(where, agent.PUBLIC + name) == keys["org"][0].public.marshal()
     assert run(["key", *words]) == 0
     assert answer(where, agent.PUBLIC + name) == b""
@@ -136,7 +136,7 @@ def test_nonsense_is_refused_and_holds_up_nobody(
         for said in (b"", b"s", noise, agent.LEND + name + b"no key", agent.SIGN + name + b"x"):
             assert answer(where, said) == b""
         assert answer(where, agent.SIGN + bytes(NUMBERS.envelope_max_bytes + 100)) == b""
-        signer = agent.signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
+        signer = agent.open_agent_signer(home.socket, home.path("key", "dms.json"), PASSPHRASE)
         assert signer.sign(b"message")
         assert stretched == []
     monkeypatch.setattr(key_agent, "NUMBERS", NUMBERS)

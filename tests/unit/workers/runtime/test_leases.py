@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
-from capabilities.services import identity_for_peer
+from capabilities.config.numbers import NUMBERS
+from capabilities.services import ensure_peer_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
 from node.workers.rules import HOST_VARIABLE
@@ -29,7 +29,7 @@ STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 @pytest.fixture
 def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  # noqa: F811
     """Let the job run with a lease, and return the executions that are killed."""
-    allocate(identity_for_peer(orchestrator.did), lease_s=LEASE_S)
+    allocate(ensure_peer_identity(orchestrator.did), lease_s=LEASE_S)
     Allocation.objects.update(status=Allocation.Status.RUNNING, execution_id="one-1")
     found: list[str] = []
     engine = SimpleNamespace(kill=lambda execution_id, *_: found.append(execution_id))

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest, Part
 from deployments.placement.bids.services.rounds import rounds_uncollected
@@ -75,7 +75,7 @@ def silent_server(says: bytes = b"", heard: Callable[[], None] = lambda: None) -
 
 
 def site_at(address: str) -> Peer:
-    return Peer.objects.create(did=did_of(PrivateKey.generate().public), addresses=[address])
+    return Peer.objects.create(did=encode_did_key(PrivateKey.generate().public), addresses=[address])
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import sized_chunks
 from dmsweb.cli.files.scan import scan

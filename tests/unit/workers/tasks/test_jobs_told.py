@@ -10,7 +10,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Token
-from capabilities.services import authorize, identity_for_peer
+from capabilities.services import authorize, ensure_peer_identity
 from deployments.models import Job
 from deployments.placement.bids.rules.request import Requested
 from deployments.remote.services.received_requests import request_answer
@@ -45,7 +45,7 @@ def orchestrator(here: House) -> Iterator[Other]:
     """A site that has had this one commit an ensemble of one allocation."""
     with reachable(Other(answer=lambda envelope: {"Wanted": True})) as other:
         peer_learn(other.record(), Peer.Via.JOINED)
-        owner = identity_for_peer(other.did)
+        owner = ensure_peer_identity(other.did)
         tree = world.ensemble({"one": world.allocation("service")})
         ensemble, _ = parse_or_refuse(tree)
         request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
@@ -57,10 +57,10 @@ def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator
     path = f"{ensemble_path(ID)}/allocation/logs"
     for _ in range(2):
         Token.objects.update(expires_at=timezone.now())
-        assert not authorize(identity_for_peer(orchestrator.did), path).allowed
+        assert not authorize(ensure_peer_identity(orchestrator.did), path).allowed
         Job.objects.update(next_at=timezone.now() - timedelta(seconds=1))
         sites.report(ID)
-        assert authorize(identity_for_peer(orchestrator.did), path).allowed
+        assert authorize(ensure_peer_identity(orchestrator.did), path).allowed
 
 
 @pytest.mark.parametrize("odd", ["x", {}, {"Wanted": True, "LeaseSeconds": "long"}])

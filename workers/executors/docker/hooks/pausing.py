@@ -17,7 +17,7 @@ from typing import Final
 
 from docker.errors import APIError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.workers.locks import lock_take
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine

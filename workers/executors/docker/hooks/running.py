@@ -12,7 +12,7 @@ from typing import Final
 
 from docker.errors import APIError, NotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.spec.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook

@@ -16,7 +16,7 @@ import tarfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.rules.confinement import violations
 from deployments.spec.ensemble.members.records import json_of
 from deployments.spec.ensemble.names import VARIABLE

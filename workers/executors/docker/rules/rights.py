@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.rights.rules import DROPPED
 from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from deployments.spec.ensemble.workload.model import Workload

@@ -15,7 +15,7 @@ from typing import Final
 
 from docker.errors import APIError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.spec.formats.archives import BUFFER_BYTES, END, Broken, Item, gathered, opened, selected
 from node.machine.rules.quantities import show_bytes

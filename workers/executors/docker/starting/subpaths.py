@@ -20,7 +20,7 @@ from typing import Final
 from django.conf import settings
 from docker.errors import APIError, ImageNotFound
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.workers.locks import locked
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine

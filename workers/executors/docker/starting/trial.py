@@ -17,7 +17,7 @@ from typing import Final
 from docker.errors import APIError, ImageNotFound, NotFound
 from docker.utils import decode_json_header
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import nvidia

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from docker.errors import APIError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.rules.documents import Container, HostConfig
 from workers.executors.order import ExecutionRequest

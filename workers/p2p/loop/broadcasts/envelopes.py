@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
-from capabilities.token.rules.chains import ChainCache, implies, verify
-from capabilities.token.rules.tokens import TokenFault, TokenList
+from capabilities.token.rules.chains import ChainCache, implies, verify_token
+from capabilities.token.rules.tokens import TokenError, TokenList
 from node.actors.rules.envelope import Envelope, EnvelopeFault
 from node.network.admission import REVOCATION, Broadcast
 
@@ -35,7 +35,7 @@ class Envelopes:
         envelope = self._envelope(data)
         try:
             listed = TokenList.parse(envelope.capabilities).tokens
-        except TokenFault as fault:
+        except TokenError as fault:
             return fault.detail
         for token in listed:
             if token.subject != said.author or token.action == "revoke":
@@ -61,14 +61,16 @@ class Envelopes:
         now_ns = time.time_ns()
         try:
             payload: Any = self._envelope(data).payload()
-            listed = TokenList.of_document(payload.get("Token") if isinstance(payload, dict) else None).tokens
+            listed = TokenList.from_document(
+                payload.get("Token") if isinstance(payload, dict) else None
+            ).tokens
             if len(listed) > NUMBERS.gossip_revocations_max:
                 return f"{len(listed)} revocations, at most {NUMBERS.gossip_revocations_max} in one message"
             for token in listed:
                 if token.action != "revoke":
                     return f"{token.key} is a {token.action} token, not a revocation"
                 if token.expires_ns >= now_ns:
-                    verify(token, now_ns=now_ns, cache=self._revocations)
+                    verify_token(token, now_ns=now_ns, cache=self._revocations)
         except Refusal as fault:
             return fault.detail
         return ""

@@ -18,7 +18,7 @@ from typing import Any
 import trio
 from libp2p.peer.peerstore import PeerStoreError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.network.admission import REVOCATION, TOPICS, Admission, Limits, Verdict
 from node.network.buckets import Bucket

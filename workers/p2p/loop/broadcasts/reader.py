@@ -23,7 +23,7 @@ from libp2p.pubsub.utils import maybe_consume_signed_record
 from libp2p.pubsub.validators import signature_validator
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.network.buckets import Bucket
 from workers.p2p.loop.connections.failures import FAULTS, unspoken
 from workers.p2p.rules.framing import ReadAhead

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import trio
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope, EnvelopeFault
 from node.actors.rules.handle import ROOT_INBOX

@@ -6,7 +6,7 @@ from typing import Any
 
 from libp2p.pubsub.gossipsub import GossipSub
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 
 class Router(GossipSub):  # type: ignore[misc]  # the library's types are loose

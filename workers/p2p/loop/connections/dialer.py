@@ -18,7 +18,7 @@ import trio
 from libp2p.network.config import RetryConfig
 from libp2p.peer.id import ID
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.backoff import Backoff
 from workers.p2p.loop.connections.failures import FAULTS, SILENT, failed, opens, step_of, words
 from workers.p2p.loop.connections.names import ways_of

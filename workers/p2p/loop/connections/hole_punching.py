@@ -20,7 +20,7 @@ from libp2p.peer.id import ID
 from libp2p.relay.circuit_v2.dcutr import PROTOCOL_ID as PROTOCOL
 from libp2p.relay.circuit_v2.dcutr import DCUtRProtocol
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.streams import reset_stream
 
 

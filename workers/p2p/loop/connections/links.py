@@ -15,7 +15,7 @@ from typing import Any
 import trio
 from libp2p.discovery.events.peerDiscovery import peerDiscovery
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.peers.rules.multiaddr import peer_of
 from workers.p2p.loop.connections.dialer import KNOWN_S, Dialer, Link, is_relayed, named
 from workers.p2p.loop.connections.failures import FAULTS, failed

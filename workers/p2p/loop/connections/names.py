@@ -11,7 +11,7 @@ from typing import Protocol
 from multiaddr import Multiaddr
 from multiaddr.exceptions import ResolutionError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import multiaddr_check
 

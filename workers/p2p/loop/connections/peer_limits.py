@@ -21,7 +21,7 @@ from libp2p.abc import IMuxedConn
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from node.actors.rules.limits import address_key
 from workers.p2p.loop.connections.streams import write_whole
 

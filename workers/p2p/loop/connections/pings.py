@@ -17,7 +17,7 @@ from libp2p.host.ping import PING_LENGTH as PING_BYTES
 from libp2p.io.utils import read_exactly
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.failures import FAULTS
 from workers.p2p.loop.connections.streams import reset_stream
 

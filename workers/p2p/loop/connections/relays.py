@@ -28,7 +28,7 @@ from libp2p.relay.circuit_v2.pb.circuit_pb2 import HopMessage, PeerId, Reservati
 from libp2p.relay.circuit_v2.protocol_buffer import StatusCode as Status
 from libp2p.relay.circuit_v2.utils import read_delimited_msg, write_delimited_msg
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.streams import reset_stream
 
 logger = logging.getLogger(__name__)

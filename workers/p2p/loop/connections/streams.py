@@ -9,7 +9,7 @@ from typing import Any
 import trio
 from libp2p.io.exceptions import ConnectionClosedError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 
 logger = logging.getLogger(__name__)
 # A frame that has begun to leave may take so much longer than its writer's time limit.

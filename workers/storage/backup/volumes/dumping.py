@@ -8,7 +8,7 @@ from typing import Final
 
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.sleep.services import deployment_wake, resume_sleep

@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from capabilities.rules.full_disk import free_bytes
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.full_disk import measure_free_bytes
 from deployments.outside import Command
 from node.machine.rules.quantities import show_bytes
 from node.models import Volume
@@ -73,7 +73,7 @@ class Mirror:
 
 def room_here() -> Room:
     """Return how much the work on backups may write to the disk of the host node."""
-    left = max(0, (free_bytes(backup_folder()) or 0) - 2 * NUMBERS.home_min_free_bytes)
+    left = max(0, (measure_free_bytes(backup_folder()) or 0) - 2 * NUMBERS.home_min_free_bytes)
     return left, f"backups pass through the disk of the host node, which has room for {show_bytes(left)}"
 
 

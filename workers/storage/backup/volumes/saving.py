@@ -14,7 +14,7 @@ from typing import Final
 from django.conf import settings
 from redis import RedisError
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import VolumeBackup
 from deployments.outside import Command, Unopened

@@ -60,16 +60,18 @@ def test_a_notice_begins_a_line() -> None:
 
 
 def test_spans_and_moments() -> None:
-    assert times.seconds("1h30m") == 5400
-    assert times.seconds("7d") == 7 * 86_400
-    assert times.seconds("250ms") == 0.25
-    assert times.seconds("7 days") is None
-    assert times.point("Since", "10m", NOW) == NOW - timedelta(minutes=10)
-    assert times.point("Since", "2026-01-30", NOW) == datetime(2026, 1, 30, tzinfo=UTC)
-    assert times.point("Since", "2026-01-30T10:00:00+02:00", NOW) == datetime(2026, 1, 30, 8, tzinfo=UTC)
+    assert times.parse_span_seconds("1h30m") == 5400
+    assert times.parse_span_seconds("7d") == 7 * 86_400
+    assert times.parse_span_seconds("250ms") == 0.25
+    assert times.parse_span_seconds("7 days") is None
+    assert times.parse_time_or_span("Since", "10m", NOW) == NOW - timedelta(minutes=10)
+    assert times.parse_time_or_span("Since", "2026-01-30", NOW) == datetime(2026, 1, 30, tzinfo=UTC)
+    assert times.parse_time_or_span("Since", "2026-01-30T10:00:00+02:00", NOW) == datetime(
+        2026, 1, 30, 8, tzinfo=UTC
+    )
     for wrong in ("yesterday", "", "9999999999w", "1" * 70, "-5m"):
         with pytest.raises(Refusal) as refused:
-            times.point("Since", wrong, NOW)
+            times.parse_time_or_span("Since", wrong, NOW)
         assert "10m" in refused.value.hint
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.open import probes
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened

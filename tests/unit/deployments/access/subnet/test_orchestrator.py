@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.rules.planning import WAITS_MAX
 from deployments.access.subnet.rules.shares import addresses_in
 from deployments.access.subnet.rules.wire import Holding, Name, Plan, Report, Segment

@@ -10,7 +10,7 @@ from typing import Any
 
 from django.utils import timezone
 
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from deployments.billing.cost.rules.amounts import ChargeKind
 from deployments.billing.cost.rules.contract import SignedContract, did_for
 from deployments.billing.cost.rules.papers import Deed
@@ -121,7 +121,7 @@ class Partner:
         """Return one of its deployments on this site, whose services have half a core, 256 MiB and 1 GiB of disk."""
         tree = world.ensemble({name: world.allocation("service", **changes) for name in names})
         tree |= {"contracts": {"c": {"did": contract.did}}} if contract else {}
-        return Orchestrator(identity_for_peer(self.did), self.node, tree, key=secrets.token_hex(32))
+        return Orchestrator(ensure_peer_identity(self.did), self.node, tree, key=secrets.token_hex(32))
 
     def signs(self, row: Statement, **readings: tuple[int, str]) -> Statement:
         """Answer this site's claim. Its meter agrees, except for the `readings` of the lines with these names."""

@@ -8,11 +8,11 @@ from decimal import Decimal
 import pytest
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.retention import sweep
-from capabilities.rules.numbers import NUMBERS
+from capabilities.retention import apply_retention_rules
 from capabilities.rules.refusal import Refusal
-from capabilities.services import root_add
+from capabilities.services import add_root_anchor
 from deployments.billing.cost.behaviors.costs import cost_list
 from deployments.billing.cost.messages import CostsRequest
 from deployments.billing.cost.rules.amounts import ChargeKind
@@ -67,7 +67,7 @@ def claimed(lab, period=MARCH, **hours):
 
 
 def month(node, **asked):
-    root_add(node.identity.did)
+    add_root_anchor(node.identity.did)
     return cost_list(Call(node.identity, node, timezone.now()), CostsRequest(month="2027-03", **asked))
 
 
@@ -236,7 +236,7 @@ def test_a_signed_statement_outlives_the_meter_and_is_verified_without_a_site(
 ):
     lab.signs(claim)
     machine.passes(NUMBERS.charges_kept_s + 40 * DAY)
-    sweep(timezone.now())
+    apply_retention_rules(timezone.now())
     assert (Charge.objects.count(), month(node).sites[0].given.amounts[0].amount) == (0, "5.00")
     file, text = tmp_path / "statement.json", json.dumps(Statement.objects.get().document)
 

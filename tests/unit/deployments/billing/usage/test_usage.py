@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from capabilities.models import Identity
-from capabilities.services import identity_for_peer
+from capabilities.services import ensure_peer_identity
 from deployments.billing.usage.rules import By, Period
 from deployments.billing.usage.selectors import usage_of
 from deployments.billing.usage.services import usage_sweep
@@ -100,7 +100,7 @@ def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Sit
 
 
 def test_the_jobs_of_other_sites_are_lines_of_their_own(site: Site) -> None:
-    lab = identity_for_peer("did:key:zLab", lambda _: "lab")
+    lab = ensure_peer_identity("did:key:zLab", lambda _: "lab")
     running(site, lab)
     for who in (site.alice, site.bob):
         running(site, who, minutes=11)

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.samples import is_kept, samples_forget, samples_keep
 from deployments.models import Allocation, AllocationSample
@@ -50,7 +50,7 @@ class Site:
 def site() -> Site:
     node = world.make_node()
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Site(node, *people)

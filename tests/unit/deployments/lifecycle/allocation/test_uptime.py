@@ -9,7 +9,7 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.health import checked_on, health_note
 from deployments.lifecycle.allocation.services.uptime import allocations_up

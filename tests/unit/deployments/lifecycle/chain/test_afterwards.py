@@ -134,4 +134,7 @@ def test_the_name_of_a_schedule_means_its_latest_run(clock):
 
 def test_a_file_with_a_schedule_cannot_wait(scene):
     submit(scene, "prepare", PREPARE)
-    assert "schedule" in scene.refusal("new", Ensemble=nightly(schedule="0 * * * *"), After=[RESULTS]).told
+    assert (
+        "schedule"
+        in scene.refusal("new", Ensemble=nightly(schedule="0 * * * *"), After=[RESULTS]).detail_with_hint
+    )

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
@@ -110,5 +110,7 @@ def _step(row: Allocation) -> bool:
 def scene(db: None, monkeypatch: pytest.MonkeyPatch) -> Scene:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
-    people = (identity_for_user(user_create(name, admin=name == "root")) for name in ("root", "alice", "bob"))
+    people = (
+        ensure_user_identity(user_create(name, admin=name == "root")) for name in ("root", "alice", "bob")
+    )
     return Scene(node, *people)

@@ -10,7 +10,7 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.version import selectors, services
 from dmsweb.accounts.token.services import token_create
 from tests.unit.deployments.lifecycle.change.conftest import Scene, service, shop

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.array import services
 from deployments.lifecycle.array.feeding import array_feed

@@ -9,8 +9,8 @@ import pytest
 
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.services import narrowed
-from capabilities.token.rules.api_scope import Scope
+from capabilities.services import apply_api_scope
+from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.outside import OUTSIDE
 from deployments.storage.files.services import store_of
 from dmsweb.cli.files.scan import scan
@@ -76,7 +76,7 @@ BEYOND = {
 
 @pytest.mark.parametrize("guest", ["bob", "root", "token"])
 def test_a_guest_adds_nothing_of_the_owner(shared: Scene, guest: str) -> None:
-    token = narrowed(Identity.objects.get(pk=shared.alice.pk), Scope(deployment=shared.key))
+    token = apply_api_scope(Identity.objects.get(pk=shared.alice.pk), ApiTokenScope(deployment=shared.key))
     who = getattr(shared, guest, token)
     for what, one in BEYOND.items():
         for verb, key in (("update", "EnsembleID"), ("update/plan", "ID")):

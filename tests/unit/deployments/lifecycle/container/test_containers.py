@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.container.rules import allocation_id, name_for, tree
 from deployments.models import Allocation, Deployment
@@ -56,7 +56,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)

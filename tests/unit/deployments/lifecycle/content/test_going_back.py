@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import update_cancel
 from deployments.lifecycle.version import selectors

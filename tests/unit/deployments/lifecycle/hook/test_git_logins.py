@@ -48,7 +48,7 @@ def test_a_login_does_not_follow_a_redirection_to_another_server(top: Path) -> N
         with pytest.raises(Refusal, match="shows no repository to the login") as caught:
             fetch(top, url, LOGIN)
         assert seen == [""]
-        assert "s3cr3t" not in str(caught.value.problem())
+        assert "s3cr3t" not in str(caught.value.to_problem())
         assert fetch(top, other, LOGIN) == git(top / "app", "rev-parse", "HEAD")
 
 

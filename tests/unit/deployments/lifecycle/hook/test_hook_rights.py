@@ -12,8 +12,8 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
-from capabilities.services import narrowed
-from capabilities.token.rules.api_scope import Scope
+from capabilities.services import apply_api_scope
+from capabilities.token.rules.api_scope import ApiTokenScope
 from deployments.models import Hook, Sharing
 from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.repository import Repository
@@ -119,10 +119,10 @@ def test_an_origin_that_a_colleague_wrote_gets_no_login_until_the_hook_is_renewe
 def test_a_token_gets_no_more_through_a_hook_or_a_login_than_it_has(hooked: Hooked) -> None:
     scene, until = hooked.scene, timezone.now() + timedelta(days=1)
     alice = Identity.objects.get(pk=scene.alice.pk)
-    bound = narrowed(alice, Scope(deployment=scene.key))
+    bound = apply_api_scope(alice, ApiTokenScope(deployment=scene.key))
     assert scene.refusal("update/hook/renew", bound, ID=scene.key).status == 403
     assert "no public repository" in scene.refusal("files/git", bound, Address=hooked.url).detail
-    only = narrowed(alice, Scope(capabilities=("/dms/node/deployment/update/hook",)))
+    only = apply_api_scope(alice, ApiTokenScope(capabilities=("/dms/node/deployment/update/hook",)))
     assert scene.refusal("update/hook/renew", only, ID=scene.key).status == 403
-    hooked.hook("renew", narrowed(alice, Scope(until=until)))
+    hooked.hook("renew", apply_api_scope(alice, ApiTokenScope(until=until)))
     assert Hook.objects.get().expires_at == until

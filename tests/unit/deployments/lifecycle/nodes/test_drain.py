@@ -8,7 +8,7 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import resources_freed
 from deployments.models import Deployment
@@ -31,7 +31,7 @@ def node() -> Node:
 
 @pytest.fixture
 def root() -> Identity:
-    return identity_for_user(user_create("root", admin=True))
+    return ensure_user_identity(user_create("root", admin=True))
 
 
 def drain(node: Node, who: Identity, **payload: Any) -> dict[str, Any]:
@@ -107,7 +107,7 @@ def _spec() -> Any:
 
 
 def test_only_who_holds_the_capability_drains(node) -> None:
-    alice = identity_for_user(user_create("alice"))
+    alice = ensure_user_identity(user_create("alice"))
     with pytest.raises(Refusal) as refused:
         drain(node, alice)
     assert refused.value.status == 403

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import deployment_start
 from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
@@ -34,7 +34,7 @@ LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
 
 @pytest.fixture
 def root() -> Identity:
-    return identity_for_user(user_create("root", admin=True))
+    return ensure_user_identity(user_create("root", admin=True))
 
 
 @pytest.fixture

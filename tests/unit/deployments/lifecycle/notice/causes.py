@@ -8,8 +8,8 @@ from typing import Any
 from django.db.models import F
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules.assignments import Ending
 from deployments.lifecycle.allocation.services.lifecycle import with_all

@@ -90,7 +90,7 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     record_gpu_fault(lost, CARD, "it has fallen off the bus")
     patch.setattr(alarms, "late_s", lambda: 600.0)
     alarms.delay_tell()
-    services.grant(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
+    services.grant_capabilities(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
     grants_tell(timezone.now() + timedelta(days=90))
     there = Provider()
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99

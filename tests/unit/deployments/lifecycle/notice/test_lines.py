@@ -11,7 +11,7 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
 from deployments.lifecycle.allocation.services.idle import idle_gpus

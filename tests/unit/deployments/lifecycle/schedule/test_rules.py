@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.schedule.rules import dues
 from deployments.spec.ensemble import parse, parse_document
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of

@@ -11,7 +11,7 @@ import pytest
 from django.db import connection, transaction
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.schedule import checks, runs
 from deployments.lifecycle.schedule import clock as sweep
 from deployments.lifecycle.schedule.rules import hangs

@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 from django.utils import timezone
 
-from capabilities.selectors import site_identity
+from capabilities.selectors import get_site_identity
 from deployments import removal
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.sleep.rules import SLEEP_SINCE
@@ -54,7 +54,7 @@ def test_giving_up_a_provider_names_the_work_that_sleeps_there(pair, there):
     put_to_sleep(pair, there)
     for command in ("block", "end"):
         assert "can no longer use" in decline(
-            site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
+            get_site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
         )
     assert "has chosen" in decline(pair.owner, "node/deployment/consent/own", Only=True)
 

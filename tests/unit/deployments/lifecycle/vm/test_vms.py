@@ -9,7 +9,7 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.outside import OUTSIDE as DEPLOYMENTS
@@ -31,7 +31,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
     node = world.make_node()
     node.executors = {**node.executors, "vm": {"available": True}}
     node.save(update_fields=["executors"])
-    alice, bob = (identity_for_user(user_create(name)) for name in ("alice", "bob"))
+    alice, bob = (ensure_user_identity(user_create(name)) for name in ("alice", "bob"))
     execution = {
         "JobID": "tiny",
         "EngineSpec": {
@@ -73,7 +73,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
 
 
 def test_what_is_missing_is_named(db: None) -> None:
-    node, alice = world.make_node(), identity_for_user(user_create("alice"))
+    node, alice = world.make_node(), ensure_user_identity(user_create("alice"))
     with pytest.raises(Refusal, match="needs `image`, or `kernel_image`"):
         ask(node, alice, "start/custom", Execution={"EngineSpec": {"type": "vm", "params": {}}})
 
@@ -83,7 +83,7 @@ def test_an_image_with_a_name_serves_everybody(
 ) -> None:
     monkeypatch.setattr(DEPLOYMENTS, "files", lambda did: Store.of(tmp_path, did))
     node = world.make_node()
-    alice, bob = (identity_for_user(user_create(name)) for name in ("alice", "bob"))
+    alice, bob = (ensure_user_identity(user_create(name)) for name in ("alice", "bob"))
     disk = tmp_path / "disk.raw"
     disk.write_bytes(b"disk" * 500_000)
     own = Store.of(tmp_path, alice.did)

@@ -10,7 +10,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
@@ -45,7 +45,9 @@ def node() -> Node:
 @pytest.fixture
 def other() -> Identity:
     key = PrivateKey.generate()
-    return Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.PEER, name="orchestrator")
+    return Identity.objects.create(
+        did=encode_did_key(key.public), kind=Identity.Kind.PEER, name="orchestrator"
+    )
 
 
 def large(node: Node) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from deployments.placement.bids.rules.request import Requested, RequestedNode
 from deployments.placement.bids.services import rounds
@@ -21,7 +21,7 @@ def requested(**execution: object) -> Requested:
 
 
 def site(version: str, *, greeted: bool = True) -> Peer:
-    did = did_of(PrivateKey.generate().public)
+    did = encode_did_key(PrivateKey.generate().public)
     return Peer.objects.create(
         did=did, name=did[-8:], version=version, greeted_at=timezone.now() if greeted else None
     )

@@ -9,8 +9,8 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off

@@ -7,7 +7,7 @@ import json
 import pytest
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, Deployment
 from deployments.placement.bids.rules.request import Requested

@@ -11,10 +11,10 @@ import pytest
 from django.db import close_old_connections
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules import sampling
 from deployments.placement.bids.rules.request import Requested
@@ -53,13 +53,13 @@ def request_row() -> BidRequest:
 
 
 def site() -> Peer:
-    did = did_of(PrivateKey.generate().public)
+    did = encode_did_key(PrivateKey.generate().public)
     return Peer.objects.create(did=did, name=did[-8:], addresses=["https://192.0.2.1"])
 
 
 def bid(request: BidRequest, peer: Peer, verdict: str = Bid.Verdict.OFFERED) -> None:
     key = PrivateKey.generate().public
-    identity = Identity.objects.create(did=did_of(key), kind=Identity.Kind.NODE, name=peer.name)
+    identity = Identity.objects.create(did=encode_did_key(key), kind=Identity.Kind.NODE, name=peer.name)
     node = Node.objects.create(
         identity=identity,
         site=peer.did,
@@ -110,7 +110,7 @@ class Network:
     """Gossip to a thousand members, of whom one bids in wave `bids_in`, counted from 1."""
 
     def __init__(self, request: BidRequest, monkeypatch: pytest.MonkeyPatch, bids_in: int = 0) -> None:
-        self.members = [did_of(PrivateKey.generate().public) for _ in range(1_000)]
+        self.members = [encode_did_key(PrivateKey.generate().public) for _ in range(1_000)]
         self.request, self.bids_in = request, bids_in
         self.waves: list[Wave] = []
         actor.stop()  # that of another test's node

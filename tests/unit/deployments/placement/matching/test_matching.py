@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.placement.matching import (
     TERMS,
     WEIGHTS,

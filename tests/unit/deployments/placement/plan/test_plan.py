@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
 from deployments.engine.preview import launch_of
@@ -80,7 +80,7 @@ def node() -> Node:
 
 @pytest.fixture
 def alice(node: Node) -> Identity:
-    return identity_for_user(user_create("alice"))
+    return ensure_user_identity(user_create("alice"))
 
 
 def test_what_fits_names_its_place_and_ports_and_changes_nothing(node, alice) -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.placement.plan.services import plan
@@ -100,7 +100,7 @@ def node(db: None, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 @pytest.fixture
 def alice(node: Node) -> Identity:
-    return identity_for_user(user_create("alice"))
+    return ensure_user_identity(user_create("alice"))
 
 
 def small(cores: float = 0.5) -> dict[str, Any]:
@@ -186,7 +186,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
 
 
 def test_an_administrator_sets_them_and_everybody_sees_their_own(node, alice) -> None:
-    root = identity_for_user(user_create("root", admin=True))
+    root = ensure_user_identity(user_create("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED
     world.submit(node, alice, small(0.5))

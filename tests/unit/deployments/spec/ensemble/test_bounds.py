@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from capabilities.rules.numbers import Numbers
+from capabilities.config.numbers import Numbers
 from deployments.spec.ensemble import parse, parse_document
 from deployments.spec.ensemble.problems import Report
 from deployments.spec.ensemble.text.load import load

@@ -399,7 +399,7 @@ def test_defaults():
 def test_refusal_carries_every_error():
     with pytest.raises(Refusal) as caught:
         parse("allocations: {a: {}}").required()
-    problem = caught.value.problem()
+    problem = caught.value.to_problem()
     assert problem["status"] == 422
     assert len(problem["errors"]) == len(problem["problems"]) > 3
 

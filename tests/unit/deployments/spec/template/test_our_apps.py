@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.template.library import FIRST, templates
 from deployments.spec.template.rules import fill

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.spec.ensemble.workload.model import Workload
@@ -68,7 +68,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()  # it holds the key of the site, which people need
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)

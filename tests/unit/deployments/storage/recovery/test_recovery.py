@@ -13,9 +13,9 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.engine.wishes import deployment_start
 from deployments.lifecycle.move.services import route_of
 from deployments.lifecycle.nodes.services.loss import node_beat
@@ -69,7 +69,7 @@ class Lab:
 
     def __init__(self) -> None:
         self.host = world.make_node()
-        self.owner = identity_for_user(user_create("alice"))
+        self.owner = ensure_user_identity(user_create("alice"))
         self.first, self.second = world.make_node(), world.make_node()
         Onboarding.objects.filter(node=self.host).delete()
         for node in (self.first, self.second):
@@ -451,7 +451,7 @@ def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
 
 
 def give_up(lab: Lab) -> None:
-    end(lab.host, identity_for_user(user_create("root", admin=True)), Node=lab.first.name, Force=True)
+    end(lab.host, ensure_user_identity(user_create("root", admin=True)), Node=lab.first.name, Force=True)
 
 
 def test_a_service_comes_back_when_its_machine_is_given_up(lab: Lab) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
+from capabilities.config.numbers import NUMBERS
 from deployments.placement.bids.rules.request import Requested
 from deployments.rules.versions import outline
 from deployments.spec.ensemble import Parsed, parse_document

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from capabilities.key.rules.keys import KeyFault, PrivateKey
-from capabilities.key.rules.sealing import open_sealed, seal_for
+from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
+from capabilities.key.rules.sealing import decrypt_sealed_box, encrypt_for_key
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.text import Piece
 from deployments.placement.bids.rules.request import Requested
@@ -173,9 +173,9 @@ def test_covers_that_come_later_or_go_change_nothing_else() -> None:
 
 def test_only_the_holder_of_the_key_opens_what_was_sealed() -> None:
     reader, other = PrivateKey.generate(), PrivateKey.generate()
-    sealed = seal_for(reader.public, b"value")
+    sealed = encrypt_for_key(reader.public, b"value")
     assert b"value" not in sealed
-    assert open_sealed(reader, sealed) == b"value"
+    assert decrypt_sealed_box(reader, sealed) == b"value"
     for key, data in ((other, sealed), (reader, sealed[:-1]), (reader, b"")):
-        with pytest.raises(KeyFault):
-            open_sealed(key, data)
+        with pytest.raises(InvalidKeyError):
+            decrypt_sealed_box(key, data)

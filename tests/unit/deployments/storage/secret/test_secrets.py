@@ -9,9 +9,14 @@ from typing import Any
 import pytest
 
 from capabilities.models import AuditEntry, Identity
-from capabilities.people.services import organisation_member, organisation_new, team_member, team_new
+from capabilities.people.services import (
+    create_organisation,
+    create_team,
+    set_organisation_member,
+    set_team_member,
+)
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.models import Array, Deployment, Secret
 from deployments.rules import states
 from deployments.storage.secret.rules.registries import login_name, registry_of
@@ -59,7 +64,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)
@@ -67,11 +72,11 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
 
 def team(place: Place, bob: str) -> None:
     """alice leads lab/vision; bob is in it with a role."""
-    organisation_new(place.alice, "lab")
-    organisation_member(place.alice, "lab", place.bob, "member")
-    team_new(place.alice, "lab/vision")
+    create_organisation(place.alice, "lab")
+    set_organisation_member(place.alice, "lab", place.bob, "member")
+    create_team(place.alice, "lab/vision")
     for who, role in ((place.alice, "deployer"), (place.bob, bob)):
-        team_member(place.alice, "lab/vision", who, role_get(role))
+        set_team_member(place.alice, "lab/vision", who, role_get(role))
 
 
 def test_a_value_is_used_and_never_answered(place: Place) -> None:

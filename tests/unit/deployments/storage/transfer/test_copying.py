@@ -12,12 +12,12 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
+from capabilities.config.numbers import NUMBERS
+from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import grant, identity_for_peer, identity_for_user
+from capabilities.services import ensure_peer_identity, ensure_user_identity, grant_capabilities
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer
 from deployments.outside import Command, Unopened
@@ -97,15 +97,15 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
     node = world.make_node()
-    yield Place(node, *(identity_for_user(user_create(name)) for name in ("alice", "bob")))
+    yield Place(node, *(ensure_user_identity(user_create(name)) for name in ("alice", "bob")))
     remove_folder(volumes)
 
 
 def refused(code: str, place: Place, verb: str, who: Identity | None = None, **payload: Any) -> str:
     with pytest.raises(Refusal) as raised:
         place.ask(verb, who, **payload)
-    assert raised.value.code == code, raised.value.told
-    return raised.value.told
+    assert raised.value.code == code, raised.value.detail_with_hint
+    return raised.value.detail_with_hint
 
 
 def test_a_copy_under_another_name_is_equal_and_has_the_record_of_its_first_files(place: Place) -> None:
@@ -236,8 +236,8 @@ def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes
 
 @pytest.fixture
 def site(place: Place) -> Identity:
-    site = identity_for_peer(did_of(PrivateKey.generate().public))
-    grant(place.node.identity, site.did, ["/dms/deployment"], timedelta(days=1))
+    site = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
+    grant_capabilities(place.node.identity, site.did, ["/dms/deployment"], timedelta(days=1))
     return site
 
 
@@ -259,7 +259,7 @@ def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_change
 
 def test_an_operator_copies_the_volume_of_another_person_but_replaces_none(place: Place) -> None:
     place.volume("data")
-    operator = identity_for_user(user_create("opa", role="operator"))
+    operator = ensure_user_identity(user_create("opa", role="operator"))
     refused("not_authorized", place, "copy", operator, Name="data", As="spare", Replace=True)
     assert place.ask("copy", operator, Name="data", As="spare")["Name"] == "spare"
 

@@ -10,8 +10,8 @@ import pytest
 from django.conf import settings
 from django.utils import timezone
 
+from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import deployment_start
 from deployments.lifecycle.nodes.services.loss import node_beat

@@ -10,14 +10,14 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.people.services import (
-    organisation_member,
-    organisation_new,
-    team_get,
-    team_member,
-    team_new,
+    create_organisation,
+    create_team,
+    get_visible_team,
+    set_organisation_member,
+    set_team_member,
 )
 from capabilities.rules.refusal import Refusal
-from capabilities.services import identity_for_user
+from capabilities.services import ensure_user_identity
 from deployments.access.sharing.teams import team_set
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.version.services import version_add
@@ -71,7 +71,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     node = world.make_node()
     people = [
-        identity_for_user(user_create(name, admin=admin))
+        ensure_user_identity(user_create(name, admin=admin))
         for name, admin in (("root", True), ("alice", False), ("bob", False))
     ]
     return Place(node, *people)
@@ -103,15 +103,15 @@ def shared_volume(
     place: Place, level: Level, *, role: str = "deployer", read_only: bool = False
 ) -> Deployment:
     """Let a deployment mount alice's volume `shared`, and share it with a team in which bob has the role."""
-    organisation_new(place.alice, "acme")
-    team_new(place.alice, "acme/web")
-    organisation_member(place.alice, "acme", place.bob, "member")
-    team_member(place.alice, "acme/web", place.bob, role_get(role))
+    create_organisation(place.alice, "acme")
+    create_team(place.alice, "acme/web")
+    set_organisation_member(place.alice, "acme", place.bob, "member")
+    set_team_member(place.alice, "acme/web", place.bob, role_get(role))
     deployment = mounting(place, "shared", read_only=read_only)
     deployment_advance(deployment.pk)
     place.volume(place.alice, "shared", allocation_id=deployment.allocations.get().pk)
     deployment.allocations.update(status="completed")
-    team_set(deployment, team_get(place.alice, "acme/web"), actor=place.alice, level=level)
+    team_set(deployment, get_visible_team(place.alice, "acme/web"), actor=place.alice, level=level)
     return deployment
 
 

@@ -8,22 +8,22 @@ from contextlib import contextmanager
 
 # Thresholds of the collector: the number of new objects before it runs, and how rarely it checks older ones. With
 # Python's default of 700, a busy process spends up to a quarter of its time there. These values cost a few MB.
-ROUNDS = (10_000, 10, 10)
+GC_THRESHOLDS = (10_000, 10, 10)
 
 
-def settled() -> None:
+def freeze_loaded_objects() -> None:
     """Exclude all existing objects from garbage collection for good."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*ROUNDS)
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 @contextmanager
-def loading() -> Iterator[None]:
+def pause_gc_while_loading() -> Iterator[None]:
     """Switch the garbage collector off inside the block, and then exclude all loaded objects from it for good."""
     gc.disable()
     try:
         yield
     finally:
-        settled()
+        freeze_loaded_objects()
         gc.enable()

@@ -12,12 +12,12 @@ from dataclasses import dataclass, fields
 from types import MappingProxyType
 from typing import Self
 
-from capabilities.rules.numbers_network import BidNumbers
+from capabilities.config.numbers_network import BidNumbers
 
 # The variables of mechanisms that are gone. They have no effect, and `doctor` says so.
-RETIRED = ("DMS_STEP_LEASE_S", "DMS_WORKER_ALIVE_S", "DMS_GOSSIP_REVOCATIONS_HEARD_MAX")
+RETIRED_VARIABLES = ("DMS_STEP_LEASE_S", "DMS_WORKER_ALIVE_S", "DMS_GOSSIP_REVOCATIONS_HEARD_MAX")
 # The variables by which earlier releases knew a setting. They count while the present one is unset.
-FORMERLY: Mapping[str, str] = MappingProxyType(
+FORMER_VARIABLES: Mapping[str, str] = MappingProxyType(
     {
         "DMS_ONBOARD_MIN_PERCENT": "DMS_ONBOARD_MIN_SHARE_PERCENT",
         "DMS_ONBOARD_MAX_PERCENT": "DMS_ONBOARD_MAX_SHARE_PERCENT",
@@ -663,7 +663,7 @@ class Numbers(BidNumbers):
         values: dict[str, float | int] = dict(DEADLINES.get(preset, {}))
         for field in fields(cls):
             name = f"DMS_{field.name.upper()}"
-            name = name if name in environ else FORMERLY.get(name, name)
+            name = name if name in environ else FORMER_VARIABLES.get(name, name)
             text = environ.get(name)
             if text is None:
                 continue

@@ -1,4 +1,4 @@
-"""The settings of the open network and of bids, a part of `capabilities.rules.numbers`."""
+"""The settings of the open network and of bids, a part of `capabilities.config.numbers`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 # module.
 @dataclass(init=False, frozen=True, eq=False, repr=False)
 class NetworkNumbers:
-    """The settings of the open network. `capabilities.rules.numbers.Numbers` inherits them."""
+    """The settings of the open network. `capabilities.config.numbers.Numbers` inherits them."""
 
     # The members of the open network. Each member sends a claim `member_claim_sends` times, whatever their number. With
     # 20 % loss, a claim then misses one member in ten million.
@@ -178,7 +178,7 @@ class NetworkNumbers:
 
 @dataclass(init=False, frozen=True, eq=False, repr=False)
 class BidNumbers(NetworkNumbers):
-    """The settings of bids. `capabilities.rules.numbers.Numbers` inherits them."""
+    """The settings of bids. `capabilities.config.numbers.Numbers` inherits them."""
 
     # Bids. The window closes early when all connected sites have answered, or when the bids allow a placement and no
     # further answer has come for `bid_quiet_s`.

@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.people.models import JoinRequest, Membership, Organisation
-from capabilities.people.services import MANAGERS, organisation_get, require_level
+from capabilities.people.services import MANAGERS, get_visible_organisation, require_membership_level
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import is_root
 
@@ -20,15 +20,15 @@ class OpenOrganisation(TypedDict):
     Asked: bool
 
 
-def organisation_open(identity: Identity, name: str, *, opens: bool) -> None:
+def set_organisation_open(identity: Identity, name: str, *, opens: bool) -> None:
     """Let everybody on this site ask to join the organisation, or nobody. Earlier requests stay until the answer."""
-    organisation = organisation_get(identity, name)
-    require_level(identity, organisation)
+    organisation = get_visible_organisation(identity, name)
+    require_membership_level(identity, organisation)
     organisation.open = opens
     organisation.save(update_fields=["open"])
 
 
-def join_ask(identity: Identity, name: str, *, withdraw: bool = False) -> None:
+def request_to_join(identity: Identity, name: str, *, withdraw: bool = False) -> None:
     """Ask to join an open organisation, or withdraw the request.
 
     An organisation that is not open looks missing to people outside.
@@ -49,16 +49,18 @@ def join_ask(identity: Identity, name: str, *, withdraw: bool = False) -> None:
     JoinRequest.objects.get_or_create(organisation=organisation, identity=identity)
 
 
-def open_to(identity: Identity) -> list[OpenOrganisation]:
+def list_joinable_organisations(identity: Identity) -> list[OpenOrganisation]:
     """Return the open organisations that the identity has not joined, and whether it has asked to."""
     if identity.user_id is None:
         return []
     rows = Organisation.objects.filter(open=True).exclude(memberships__identity=identity)
-    asked = set(JoinRequest.objects.filter(identity=identity).values_list("organisation_id", flat=True))
-    return [{"Name": row.name, "Asked": row.pk in asked} for row in rows]
+    requested_ids = set(
+        JoinRequest.objects.filter(identity=identity).values_list("organisation_id", flat=True)
+    )
+    return [{"Name": row.name, "Asked": row.pk in requested_ids} for row in rows]
 
 
-def requests_for(identity: Identity) -> QuerySet[JoinRequest]:
+def list_managed_join_requests(identity: Identity) -> QuerySet[JoinRequest]:
     """Return the requests that the identity may answer, oldest first."""
     rows = JoinRequest.objects.select_related("organisation", "identity").order_by("created_at")
     if is_root(identity):
